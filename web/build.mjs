@@ -1,7 +1,9 @@
-// Formats, checks and builds pages: `node build.mjs chat`, or all without a name. `make web` calls this.
+// Formats, type-checks and builds the web pages: `node build.mjs chat`, or all pages without an argument. `make web`
+// runs this script.
 //
-// A page is a folder with an index.html. Its dist/ always has the same files, so that runtime/http/src/web.rs can name them,
-// and a list of what they were built from, by which tests/tidy/web_builds.rs tells without Node that they are stale.
+// A page is a directory with an index.html. Its dist/ always contains the same file names, so that
+// runtime/http/src/web.rs can embed them. dist/built-from.txt records source hashes and package versions, so that
+// tests/tidy/web_builds.rs can detect a stale build without Node.
 
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
@@ -43,7 +45,7 @@ async function bundle(page) {
   return output;
 }
 
-/** The folders of the packages of which something is in the bundle. */
+/** Returns the directories of the npm packages that contribute code to the bundle. */
 function packagesIn(output) {
   const modules = output.flatMap((file) => file.moduleIds ?? []);
   const folders = modules.flatMap((id) => id.match(/(node_modules\/(@[^/]+\/)?[^/]+\/)+/)?.[0].slice(0, -1) ?? []);

@@ -1,8 +1,11 @@
-//! Rows that belong to nobody any more go page by page, so that much of it delays nobody. That they have to go is a row itself, in a list
-//! of their slot: a process that starts, or a node that begins to lead, goes on where the one before was.
+//! Deletes obsolete rows in the background, one page at a time, so that large deletions do not delay other work.
 //!
-//! Whoever has something to delete says which rows a [`Job`] has and where it is listed, and deletes the pages that it is given, with
-//! what goes with them. What waits, whose turn it is, and what becomes of a read that failed is the same for all.
+//! Each pending deletion is recorded as a row in a *job list* of its slot. A restarted process or a new leader
+//! therefore continues where the previous one stopped.
+//!
+//! A module that needs deletions implements [`Job`] to define the rows and the job list, and deletes each page that it
+//! receives, together with any related rows. [`Reclaimer`] provides the queue, the scheduling and the retries of failed
+//! reads.
 
 use crate::ctx::{Ctx, Timer};
 use crate::error::StoreFault;
@@ -16,30 +19,32 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Names a job: its slot, and its number in the list there.
+/// Identifies a job by its slot and its number in that slot's job list.
 pub type JobId = (SlotId, u64);
 
-/// Rows that have to go, as far as they are still there.
+/// A set of rows to delete.
 pub trait Job: Sized {
-    /// Wakes the reclaimer after a read that failed.
+    /// The timer that wakes the reclaimer to retry a failed read.
     const TIMER: Timer;
 
+    /// Returns the ID of the job.
     fn id(&self) -> JobId;
 
-    /// Reads the next page of its rows.
+    /// Starts loading the next page of the job's rows.
     fn read(&self, ctx: &mut Ctx);
 
-    /// Reads the list of a slot from this number on.
+    /// Starts loading the job list of `slot`, beginning at job number `from`.
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64);
 
-    /// What a row of such a list says.
+    /// Decodes a row of the job list. Returns `None` if the row should be skipped.
     fn from_list_row(id: JobId, row: &Bytes) -> Option<Self>;
 }
 
-/// What a list names, and from which number on it goes on, if it is longer; `None` = the store could not read it.
+/// Parses a page of a job list. Returns the jobs and, if the list continues, the job number at which the next page
+/// starts.
 ///
 /// # Errors
-/// It has to be read again.
+/// Returns the fault if the read failed, which includes `results` being `None`. The page must then be read again.
 pub fn parse_list_page<J: Job>(
     slot: SlotId,
     results: Option<Vec<QueryResult>>,
@@ -50,25 +55,28 @@ pub fn parse_list_page<J: Job>(
     Ok((jobs.collect(), last.map(|number| number + 1)))
 }
 
-/// Notes from where on a slot's table is still to be read. A page that an earlier office asked for may come at any time, so the least counts.
+/// Records that a table of `slot` still has to be read, starting at `from`.
+///
+/// The lowest position wins, because a page requested under an earlier leadership can arrive at any time.
 pub fn mark_unread(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
     unread.entry(slot).and_modify(|lowest| *lowest = from.min(*lowest)).or_insert(from);
 }
 
+/// The operation that a reclaimer is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InFlight {
-    /// A page of the first job is being read, or on its way out.
+    /// A page of the first job is being read or deleted.
     Page,
-    /// The list of a slot is being read, from this number on.
+    /// A page of a job list is being read: (slot, first job number).
     List(JobId),
 }
 
-/// See the module. One thing is under way at a time.
+/// A queue of deletion jobs, with at most one operation in flight.
 #[derive(Clone, Debug)]
 pub struct Reclaimer<J> {
-    /// Oldest first.
+    /// The jobs, oldest first.
     jobs: VecDeque<J>,
-    /// Lists to read when no job is left, and from which number on.
+    /// Job lists to read when no job is left, as (slot, first job number).
     lists: VecDeque<JobId>,
     in_flight: Option<InFlight>,
     timer_at: Instant,
@@ -81,7 +89,7 @@ impl<J> Default for Reclaimer<J> {
 }
 
 impl<J: Job> Reclaimer<J> {
-    /// What has to go, and lists that are to be read.
+    /// Returns the number of queued jobs plus the number of unread job lists.
     #[must_use]
     pub fn len(&self) -> usize {
         self.jobs.len() + self.lists.len()
@@ -92,6 +100,7 @@ impl<J: Job> Reclaimer<J> {
         self.len() == 0
     }
 
+    /// Queues `job` unless a job with the same ID is already queued.
     pub fn add(&mut self, ctx: &mut Ctx, job: J) {
         if !self.jobs.iter().any(|j| j.id() == job.id()) {
             self.jobs.push_back(job);
@@ -99,18 +108,19 @@ impl<J: Job> Reclaimer<J> {
         }
     }
 
-    /// Reads the lists of these slots, one after another.
+    /// Queues the job lists of `slots`, which are read one after another.
     pub fn scan_lists(&mut self, ctx: &mut Ctx, slots: &[SlotId]) {
         self.lists.extend(slots.iter().map(|slot| (*slot, 0)));
         self.start_next(ctx);
     }
 
-    /// The slot is somebody else's now. What is on its way for its job is for nobody then, and begins the next one.
+    /// Removes the jobs of a slot that this shard no longer leads. A page in flight for such a job is discarded on
+    /// arrival, and the next job starts.
     pub fn remove_slot_jobs(&mut self, slot: SlotId) {
         self.jobs.retain(|j| j.id().0 != slot);
     }
 
-    /// Begins what comes next, unless something is under way.
+    /// Starts the next read, unless an operation is in flight.
     fn start_next(&mut self, ctx: &mut Ctx) {
         if self.in_flight.is_some() {
             return;
@@ -124,7 +134,7 @@ impl<J: Job> Reclaimer<J> {
         }
     }
 
-    /// A list that [`Self::look`] asked for was read; `None` = the store could not.
+    /// Handles a loaded page of a job list. `results` is `None` if the read failed.
     pub fn on_list(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
         let Some(InFlight::List(list)) = self.in_flight else { return };
         self.in_flight = None;
@@ -137,18 +147,20 @@ impl<J: Job> Reclaimer<J> {
         self.start_next(ctx);
     }
 
-    /// The job whose turn it is.
+    /// Returns the job that is being processed.
     pub fn current_mut(&mut self) -> Option<&mut J> {
         self.jobs.front_mut()
     }
 
-    /// Whether it is the turn of this job.
+    /// Returns whether `id` is the job that is being processed.
     pub fn is_current(&self, id: JobId) -> bool {
         self.jobs.front().is_some_and(|j| j.id() == id)
     }
 
-    /// A page was read; `None` = the store could not. Returns the job, the page for deletion, and what was read beside it. Once the
-    /// page is gone, say [`Self::gone`]. Nothing if the job is not wanted any more, or the page has to be read again.
+    /// Handles a loaded page of job `id`. `results` is `None` if the read failed.
+    ///
+    /// Returns the job, the page to delete, and the results of the job's other queries. The caller deletes the page and
+    /// then calls [`Self::finish_page`]. Returns `None` if the job was removed or the read has to be retried.
     pub fn on_page(
         &mut self,
         ctx: &mut Ctx,
@@ -172,7 +184,8 @@ impl<J: Job> Reclaimer<J> {
         self.jobs.front_mut().map(|job| (job, page, results.collect()))
     }
 
-    /// The page is gone, or will never be; `over`: so is its job.
+    /// Marks the current page as deleted or skipped, and starts the next read. If `job_done` is `true`, the job is
+    /// removed.
     pub fn finish_page(&mut self, ctx: &mut Ctx, id: JobId, job_done: bool) {
         self.in_flight = None;
         if job_done {
@@ -181,13 +194,13 @@ impl<J: Job> Reclaimer<J> {
         self.start_next(ctx);
     }
 
-    /// The page could not be deleted now: it is read again in a while.
+    /// Schedules another read of the current page, because it could not be deleted now.
     pub fn retry_page(&mut self, ctx: &mut Ctx) {
         self.in_flight = None;
         self.schedule_retry(ctx);
     }
 
-    /// The store could not read: perhaps it can in a while.
+    /// Sets the timer to retry after `READ_RETRY_INTERVAL`, unless it is already set.
     pub fn schedule_retry(&mut self, ctx: &mut Ctx) {
         if self.timer_at == Instant::NEVER {
             ctx.arm(J::TIMER, &mut self.timer_at, ctx.now.mono + limits::READ_RETRY_INTERVAL);

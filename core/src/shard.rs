@@ -1,4 +1,5 @@
-//! The shard: routes inputs to machines and drains their outputs. It decides nothing.
+//! [`Shard`], the entry point of the core. It routes inputs, storage completions and timers to the state machines, and
+//! collects their outputs. The protocol decisions are made in the state machines.
 
 mod dispatch;
 mod in_flight;
@@ -46,7 +47,10 @@ use crate::timeline::Timeline;
 use crate::user::{Users, ban};
 use alloc::vec::Vec;
 
-/// One shard of a node: all protocol state, no IO.
+/// One shard of a node. It holds all protocol state and performs no I/O.
+///
+/// A driver passes inputs to [`Self::handle`], drains [`Self::poll_output`], and waits until the next input or the time
+/// returned by [`Self::poll_timeout`].
 #[derive(Clone, Debug)]
 pub struct Shard {
     ctx: Ctx,
@@ -56,6 +60,7 @@ pub struct Shard {
     pusher: Pusher,
     cluster_pusher: ClusterPusher,
     slots: Slots,
+    /// The cluster slot, if this shard hosts it.
     cluster: Option<ClusterSlot>,
     calls: Calls,
     anti_entropy: AntiEntropy,
@@ -66,10 +71,11 @@ pub struct Shard {
     grants: LeaseGrants,
     feeds: Feeds,
     interceptors: Interceptors,
-    /// The machines have handled inputs since the last drain.
+    /// Whether an input has been handled since the last flush in `poll_output`.
     needs_flush: bool,
+    /// Whether startup has finished.
     ready: bool,
-    /// The end of the grace.
+    /// The end of the shutdown grace period, or `None` if shutdown has not started.
     shutdown_deadline: Option<Instant>,
     shutdown_timer_at: Instant,
     shutdown_flush: shutdown::ShutdownFlush,
@@ -77,8 +83,13 @@ pub struct Shard {
 }
 
 impl Shard {
+    /// Creates a shard and queues the loads that restore its state from the store.
+    ///
     /// # Errors
-    /// The configuration is impossible.
+    /// Returns a [`BootError`] if the node ID, shard index, shard count or slot count is out of range.
+    ///
+    /// # Panics
+    /// Panics if `config.shard_msg_credit` is less than `limits::CONNS_PER_UID`.
     pub fn new(config: ShardConfig, boot: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError> {
         if config.node.0 == 0 || config.node.0 > 1023 {
             return Err(BootError::NodeOutOfRange);
@@ -89,7 +100,7 @@ impl Shard {
         if config.slots == 0 || config.slots == u16::MAX {
             return Err(BootError::SlotsOutOfRange);
         }
-        assert!(config.shard_msg_credit >= limits::CONNS_PER_UID, "mail credit below what one delivery needs");
+        assert!(config.shard_msg_credit >= limits::CONNS_PER_UID, "shard_msg_credit is too low for one delivery");
         let mut hash_rng = RngStream::fork(&seed.jitter, "hash");
         let salt = config.hash_salt;
         let mut next_hash_seed = move || hash_rng.u64() ^ salt;
@@ -128,14 +139,16 @@ impl Shard {
         })
     }
 
-    /// The same shard with a [`Trail`] of so many bytes. No output depends on it, so it is no part of the configuration.
+    /// Enables a [`Timeline`] with a buffer of `bytes` bytes. No output depends on the timeline, so it is not part of
+    /// the configuration.
     #[must_use]
     pub fn with_timeline(mut self, bytes: usize) -> Self {
         self.ctx.timeline = Timeline::new(bytes);
         self
     }
 
-    /// Total: never fails, never panics on outside bytes.
+    /// Handles one input at time `now`. Never fails, and never panics on untrusted bytes. A halted shard ignores all
+    /// inputs.
     pub fn handle(&mut self, now: Now, input: Input) {
         self.ctx.now = now;
         self.ctx.counters.inputs += 1;
@@ -143,8 +156,8 @@ impl Shard {
             return;
         }
         self.needs_flush = true;
-        // While it is behind, it takes in whatever is ready before it goes on: the queue is served when outputs are drained.
-        // Otherwise each of ten thousand RECVACKs would wait for a turn of the fan-out that they answer.
+        // If there is a backlog, only accept the input. The run queue is processed when the outputs are drained.
+        // Otherwise each of thousands of RECVACKs would wait for a full turn of the fan-out that it acknowledges.
         let has_backlog = !(self.ctx.run_queue.is_empty() && self.ctx.loopback.is_empty());
         match input {
             Input::ConnOpened { conn, transport, peer } => self.conns.open(&mut self.ctx, conn, transport, peer.ip()),
@@ -182,7 +195,10 @@ impl Shard {
         }
     }
 
-    /// The next output. Many inputs may be handled before a drain; what they caused is batched.
+    /// Returns the next output, or `None` if there is none.
+    ///
+    /// The driver may handle many inputs before it drains the outputs. The writes and frames that these inputs cause
+    /// are batched.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.needs_flush && !self.ctx.halted {
@@ -210,7 +226,8 @@ impl Shard {
         self.ctx.pop_output()
     }
 
-    /// When to hand in `Input::Deadline` at the latest, and why.
+    /// Returns the latest time at which the driver must pass `Input::Deadline`, and the kind of timer. Returns `None`
+    /// if no timer is set or the shard has halted.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
         if self.ctx.halted {
@@ -226,7 +243,8 @@ impl Shard {
         self.ctx.next_timeout()
     }
 
-    /// False: hand in no new work (connection bytes, connections, API calls); everything else always.
+    /// Returns whether the shard accepts new work: connection bytes, new connections and API calls. The driver must
+    /// pass all other inputs even if this is `false`.
     #[must_use]
     pub fn wants_input(&self) -> bool {
         self.ready
@@ -234,31 +252,33 @@ impl Shard {
             && self.ctx.run_queue.len() + self.ctx.loopback.len() < limits::RUN_QUEUE_THRESHOLD
     }
 
-    /// False: the connection waits for something else; leave its bytes in the socket until this is true again.
+    /// Returns whether the shard accepts bytes from `conn`. While this is `false`, the driver leaves the bytes in the
+    /// socket.
     #[must_use]
     pub fn wants_bytes(&self, conn: ConnId) -> bool {
         self.conns.read_capacity(conn) > 0
     }
 
-    /// Bytes of a connection to hand in at once; none while [`Self::wants_bytes`] is false. Strangers get little room.
+    /// Returns the maximum number of bytes from `conn` to pass in one input. The result is 0 while
+    /// [`Self::wants_bytes`] is `false`, and small for unauthenticated connections.
     #[must_use]
     pub fn read_capacity(&self, conn: ConnId) -> usize {
         self.conns.read_capacity(conn)
     }
 
-    /// The connection that has waited longest for its login. When there is no place for new sockets, it is the one to close.
+    /// Returns the oldest unauthenticated connection. The driver closes it when there is no capacity for a new socket.
     #[must_use]
     pub fn oldest_unauthenticated(&self) -> Option<ConnId> {
         self.conns.oldest_unauthenticated()
     }
 
-    /// For checks, metrics and admin; never for decisions elsewhere.
+    /// Returns a read-only view for checks, metrics and administration. It must not be used for protocol decisions.
     #[must_use]
     pub fn view(&self) -> ShardView<'_> {
         ShardView { shard: self }
     }
 
-    /// Runs machines until nothing is left to do or the turn is long enough.
+    /// Runs state machines until they are all idle or the turn's event budget is used up.
     fn run_turn(&mut self) {
         let mut budget = limits::TURN_EVENTS_MAX;
         while budget > 0 {
@@ -280,6 +300,7 @@ impl Shard {
         }
     }
 
+    /// Runs one state machine and returns the number of events that it processed.
     fn run(&mut self, key: RunKey) -> usize {
         let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
         match key {
@@ -326,7 +347,8 @@ impl Shard {
         self.drain_slots();
     }
 
-    /// A write failed: what was promised cannot be kept, so nothing leaves any more (cluster-and-raft P9).
+    /// Halts the shard after a fatal storage error. Durability can no longer be guaranteed, so only observations are
+    /// emitted from now on (cluster-and-raft P9).
     fn halt(&mut self, fault: StoreFault) {
         self.ctx.halted = true;
         self.ctx.observe(Observation::Halted { fault });
@@ -347,7 +369,7 @@ impl Shard {
         }
     }
 
-    /// `found` = `None`: the store could not read.
+    /// Passes the results of a load to its waiter. `results` is `None` if the read failed.
     fn on_loaded(&mut self, waiter: LoadWaiter, results: Option<Vec<QueryResult>>) {
         let Self { ctx, conns, users, channels, slots, .. } = self;
         match waiter {
@@ -419,7 +441,7 @@ impl Shard {
             LoadWaiter::DirtyForLeader(leader, slot) => dirty::on_request_loaded(ctx, leader, slot, results),
             LoadWaiter::IdBlock => {
                 if let Err(fault) = conns.ids.on_blocks_loaded(ctx, results) {
-                    // Without it an id might repeat one of before.
+                    // Without the stored ID block, new message IDs could duplicate earlier ones.
                     self.halt(fault);
                 }
             }
@@ -431,10 +453,10 @@ impl Shard {
         }
     }
 
-    /// Tells whoever waited for slot commands what they did.
+    /// Dispatches leadership changes and the outcomes of slot commands to the state machines that wait for them.
     #[inline]
     fn drain_slots(&mut self) {
-        // Asked several times for each message, and nearly always there is nothing.
+        // Fast path: this runs several times per message, and there is almost never anything to do.
         let slots = &self.slots;
         let slot_changes = slots.leadership_lost.len()
             + slots.restored.len()
@@ -526,7 +548,7 @@ impl Shard {
         }
     }
 
-    /// Calls, with the machines that they use.
+    /// Calls `run` with the API call state and the state machines that API calls use.
     fn with_calls<R>(&mut self, run: impl FnOnce(&mut Calls, &mut CallEnv<'_>) -> R) -> R {
         let unpruned_logs = self.channels.unpruned_log_count();
         let Self { ctx, conns, users, slots, outbox, system_accounts, grants, calls, feeds, interceptors, .. } = self;
@@ -547,17 +569,19 @@ impl Shard {
         )
     }
 
-    /// A slot command changed what others keep in memory. They forget it before the change is answered.
+    /// Updates or invalidates cached state after a slot command was applied. This happens before the change is
+    /// acknowledged.
     fn on_applied_change(&mut self, slot: SlotId, index: u64, change: AppliedChange) {
         let Self { ctx, users, channels, slots, outbox, .. } = self;
-        // What is applied before a leader serves is void with its epoch, which a node that is alone does not announce.
+        // In a cluster, changes applied before the leader serves need no broadcast, because the announcement of its new
+        // epoch invalidates the caches. A standalone node makes no such announcement.
         let should_broadcast = slots.leads(slot) || ctx.config.is_standalone();
         match change {
             AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
                 channels.on_record_changed(ctx, &channel, &record);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(ctx, &channel.id, record.flags);
-                    // The call may be gone that would tell them.
+                    // The API call also broadcasts this, but the call may no longer exist.
                     if should_broadcast {
                         system::broadcast_invalidation(ctx, 0, &Invalidation::User(channel.id));
                     }
@@ -624,6 +648,7 @@ impl Shard {
         }
     }
 
+    /// Returns whether the cluster slot has admitted this node. Always `true` on a shard without the cluster slot.
     fn is_admitted(&self) -> bool {
         if self.ctx.mutant(Mutant::ServesWithoutAdmission) {
             return true;
@@ -631,10 +656,12 @@ impl Shard {
         self.cluster.as_ref().is_none_or(|cluster| cluster.is_admitted(&self.slots))
     }
 
+    /// Marks the shard as ready once the slots, message IDs, system accounts and cluster admission are all available.
     fn check_ready(&mut self) {
         let needs_system_uids = !self.ready && self.slots.is_ready() && self.ctx.system_uids.is_none();
         if needs_system_uids && self.ctx.config.is_standalone() && self.slots.hosts(SlotId(0)) {
-            // A slot that has stopped never begins to lead. In a cluster another node does, and tells them.
+            // A stopped slot never becomes leader, so it would never load the system accounts. In a cluster, another
+            // node leads the slot and sends them.
             self.system_accounts.read_if_idle(&mut self.ctx);
         }
         if !self.ready

@@ -1,5 +1,7 @@
-//! The system accounts: rows of slot 0, and a copy at every shard (semantics 1.11, 4.6.2). The leader of slot 0 reads them when it
-//! begins to lead, when a node is linked, and after every change; all shards of all nodes are told before the change is answered.
+//! Loads the system accounts from slot 0 and replicates them to a cache on every shard (semantics 1.11, 4.6.2).
+//!
+//! The leader of slot 0 reads them when it becomes leader, when a node is linked, and after every change. A change is
+//! acknowledged only after all shards of all nodes have been notified.
 
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
@@ -15,21 +17,24 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
+/// The slot that stores the system accounts.
 const SLOT: SlotId = SlotId(0);
 
-/// See the module. Only at the shard of slot 0.
+/// Reads and broadcasts the list of system accounts. Active only on the shard that hosts slot 0.
 #[derive(Clone, Debug)]
 pub struct SystemAccounts {
-    /// The last epoch in which the slot was led here, and what that was when the read under way began.
+    /// The last epoch in which this shard led slot 0.
     epoch: Epoch,
+    /// Value of `epoch` when the current read started.
     read_epoch: Epoch,
     reading: bool,
-    /// They changed since the read under way began.
+    /// Whether another read was requested after the current one started.
     needs_reread: bool,
-    /// Calls that wait for this read, and for the next one.
+    /// API calls that wait for the current read.
     waiting_calls: Vec<u64>,
+    /// API calls that wait for the next read.
     next_calls: Vec<u64>,
-    /// What this read found so far.
+    /// The uids that the current read has found so far.
     uids: Vec<Text>,
     timer_at: Instant,
 }
@@ -51,13 +56,13 @@ impl Default for SystemAccounts {
 }
 
 impl SystemAccounts {
-    /// Their slot is led here from now on.
+    /// Reads and broadcasts the accounts after this shard became the leader of slot 0.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, epoch: Epoch) {
         self.epoch = epoch;
         self.read(ctx);
     }
 
-    /// They changed, or somebody lacks them.
+    /// Starts reading the accounts in order to broadcast them. If a read is in flight, another one follows it.
     pub fn read(&mut self, ctx: &mut Ctx) {
         if self.reading {
             self.needs_reread = true;
@@ -77,27 +82,30 @@ impl SystemAccounts {
         ctx.load(LoadWaiter::SystemAccounts, [range]);
     }
 
-    /// Unless they are being read already.
+    /// Starts reading the accounts, unless a read is in flight or a retry is scheduled.
     pub fn read_if_idle(&mut self, ctx: &mut Ctx) {
         if !self.reading && self.timer_at == Instant::NEVER {
             self.read(ctx);
         }
     }
 
-    /// A call waits for them as they are now.
+    /// Makes `call` wait for a read that starts no earlier than now.
     pub fn read_for_call(&mut self, ctx: &mut Ctx, call: u64) {
         self.next_calls.push(call);
         self.read(ctx);
     }
 
-    /// A page of them was read; `None` = the store could not. After the last one: what to tell, and the calls that wait for it.
+    /// Handles a loaded page of accounts. `results` is `None` if the read failed, in which case it is retried later.
+    ///
+    /// After the last page, returns the invalidation that carries the full list, and the API calls that waited for it.
     pub fn on_rows(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Option<(Invalidation, Vec<u64>)> {
         let page = match QueryResult::page(results) {
             Ok((rows, more)) => {
                 let uids: Option<Vec<Text>> = rows.iter().map(|(k, _)| keys::parse_system(k)).collect();
                 uids.map(|uids| (uids, rows.last().filter(|_| more).map(|(last, _)| keys::after(last))))
             }
-            // The node would wait for them for ever. Without them these accounts are like any other; nobody gains by it.
+            // Skip corrupt rows at startup, or the node would never become ready. This is safe: the affected accounts
+            // become regular users, and no user gains privileges.
             Err(StoreFault::Corrupt) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
             _ => None,
         };
@@ -120,7 +128,8 @@ impl SystemAccounts {
         };
         let invalidation = Invalidation::SystemUids(self.read_epoch, Arc::from(uids));
         let calls = core::mem::take(&mut self.waiting_calls);
-        // Calls tell them, too, but may be gone; other nodes would wait in vain.
+        // Waiting API calls also broadcast the list, but they may have ended. In a cluster, other nodes would then wait
+        // forever.
         if calls.is_empty() || !ctx.config.is_standalone() {
             broadcast_invalidation(ctx, 0, &invalidation);
         }
@@ -130,13 +139,15 @@ impl SystemAccounts {
         Some((invalidation, calls))
     }
 
+    /// Retries a failed read.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
         self.read(ctx);
     }
 }
 
-/// Every shard is told what is void, and says that it knows; call 0 is nobody's.
+/// Sends `invalidation` to every reachable shard. Each shard acknowledges it to `call`, which is 0 if no API call
+/// waits.
 pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidation) {
     for shard in ctx.all_shards() {
         ctx.send_request(
@@ -146,7 +157,7 @@ pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidat
     }
 }
 
-/// What another shard says is void is forgotten, before it is told so.
+/// Applies an invalidation to this shard's caches, and then acknowledges it.
 pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invalidation) {
     match invalidation {
         Invalidation::User(uid) => ctx.invalidate_contacts(&uid),

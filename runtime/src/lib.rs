@@ -5,8 +5,8 @@
 //! - [`cli`]: commands, flags and the configuration file.
 //! - [`recorder`]: records the inputs of the shards for replay.
 //!
-//! The other runtime crates are in the folders beside `src`. None of them depends on `wukong-core`, so a change to a
-//! state machine recompiles only this one.
+//! The other runtime crates are in the sibling directories of `src`. None of them depends on `wukong-core`, so a change
+//! to a state machine recompiles only this crate.
 
 pub mod cli;
 mod logging;

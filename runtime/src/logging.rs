@@ -1,7 +1,8 @@
-//! What an operator reads: the log on the standard error output, and what the start and the stop tell on the standard output.
+//! Writers for the log (standard error) and for startup and shutdown messages (standard output).
 //!
-//! The disk behind an output may be full, and whoever reads it may be gone or have stopped reading. None of that may end the server or
-//! keep it from its clients: a line that cannot be written is dropped and counted, and the next one that can be says so.
+//! An output may be on a full disk, or be a pipe whose reader has exited or stalled. That must not crash or block the
+//! server. A line that cannot be written is therefore dropped and counted, and the next successful write reports the
+//! number of dropped lines.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
@@ -10,27 +11,27 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// How long a line waits for a reader that is behind. Those that follow a dropped one do not wait.
+/// Time to wait for a slow reader. After a line is dropped, writes do not wait until one succeeds again.
 const WRITE_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
-/// A pipe that is ready takes so much without waiting (`PIPE_BUF`).
+/// The number of bytes that a writable pipe accepts without blocking (`PIPE_BUF`).
 const CHUNK_BYTES: usize = 4_096;
 
 static STDERR: LazyLock<LossyWriter<Stderr>> = LazyLock::new(|| LossyWriter::new(io::stderr()));
 static STDOUT: LazyLock<LossyWriter<Stdout>> = LazyLock::new(|| LossyWriter::new(io::stdout()));
 
-/// Tells something on the standard output.
+/// Writes `text` and a newline to standard output. Drops the text if the output is not writable.
 pub fn print_line(text: &str) {
     STDOUT.write_lines(format!("{}\n", text.trim_end()).as_bytes());
 }
 
-/// Lines and paragraphs, of the log and of the standard output, that could not be written.
+/// Returns the number of dropped writes to standard error and standard output. A multi-line write counts once.
 #[must_use]
 pub fn dropped_lines() -> u64 {
     STDERR.dropped.load(Ordering::Relaxed) + STDOUT.dropped.load(Ordering::Relaxed)
 }
 
-/// Takes each event of the log as one write.
+/// The writer for `tracing`. Each call to `write` is one log event, and never fails.
 pub struct LogWriter;
 
 impl Write for LogWriter {
@@ -44,20 +45,22 @@ impl Write for LogWriter {
     }
 }
 
+/// A writer that drops lines instead of blocking or failing.
 struct LossyWriter<F> {
     output: F,
-    /// How long a line waits for a slow reader.
+    /// Time to wait for a slow reader.
     timeout: Timespec,
+    /// Total number of dropped writes.
     dropped: AtomicU64,
     state: Mutex<DropState>,
 }
 
-/// How it went lately.
+/// The drops since the last successful write.
 #[derive(Default)]
 struct DropState {
-    /// Dropped since something was written.
+    /// Number of writes dropped since the last successful write.
     unreported_drops: u64,
-    /// What was written last ends within a line.
+    /// `true` if the last write was partial, so the output ends in the middle of a line.
     is_mid_line: bool,
 }
 
@@ -66,13 +69,14 @@ impl<F: AsFd> LossyWriter<F> {
         Self { output, timeout: WRITE_TIMEOUT, dropped: AtomicU64::new(0), state: Mutex::default() }
     }
 
+    /// Writes `lines`, preceded by a notice if earlier lines were dropped.
     fn write_lines(&self, lines: &[u8]) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let timeout = if state.unreported_drops == 0 { self.timeout } else { NO_WAIT };
         if state.unreported_drops > 0 {
             let line_break = if state.is_mid_line { "\n" } else { "" };
             let notice = format!(
-                "{line_break}... {} lines are missing here: they could not be written\n",
+                "{line_break}... {} lines were dropped because the output was not writable\n",
                 state.unreported_drops
             );
             let written = self.write(notice.as_bytes(), timeout);
@@ -94,7 +98,8 @@ impl<F: AsFd> LossyWriter<F> {
         self.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Writes until it would have to wait for longer, or fails; gives how much was written.
+    /// Writes `bytes` until an error occurs or the output is not writable for `timeout`. Returns the number of bytes
+    /// written.
     fn write(&self, bytes: &[u8], timeout: Timespec) -> usize {
         let mut written = 0;
         while written < bytes.len() {
@@ -130,27 +135,27 @@ mod tests {
             for n in 0..1_000 {
                 output.write_lines(line(n).as_bytes());
                 if *output.dropped.get_mut() > 0 {
-                    // From the first dropped line on, a line that waits blocks this thread.
+                    // After the first drop, writes must not wait. With this timeout, one that does hangs the test.
                     output.timeout.tv_sec = 3_600;
                 }
             }
             let _ = done.send(output);
         });
-        let output = finished.recv_timeout(Duration::from_secs(60)).expect("no line waits after one was dropped");
+        let output = finished.recv_timeout(Duration::from_secs(60)).expect("writes must not block after a drop");
         let dropped = output.dropped.load(Ordering::Relaxed);
         assert!((500..1_000).contains(&dropped), "{dropped}");
         let written = 1_000 - usize::try_from(dropped).unwrap();
 
-        // It reads again: what follows is whole, and it is said how much is missing.
+        // The reader resumes. It gets the lines before the first drop, then a notice, then the new line.
         let expected: String = (0..written).map(line).collect();
         let mut received = vec![0; expected.len()];
         reader.read_exact(&mut received).unwrap();
-        assert!(received == expected.as_bytes(), "what was written is whole");
+        assert!(received == expected.as_bytes(), "lines before the first drop must be intact");
         output.write_lines(b"again\n");
         drop(output);
         let mut received = expected;
         reader.read_to_string(&mut received).unwrap();
-        let expected_end = format!("\n... {dropped} lines are missing here: they could not be written\nagain\n");
+        let expected_end = format!("\n... {dropped} lines were dropped because the output was not writable\nagain\n");
         assert!(received.ends_with(&expected_end), "{}", &received[received.len() - 200..]);
     }
 

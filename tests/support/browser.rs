@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::process::Command;
 
-/// Runs `web/tests/SCRIPT`, which knows `given` by that name, and returns what it printed.
+/// Runs `web/tests/SCRIPT`, passing `params` as JSON in `TEST_PARAMS`, and returns what it printed.
 ///
 /// # Panics
 /// The script fails; then with what it said, and what its windows showed.
@@ -12,7 +12,7 @@ pub fn run(script: &str, params: &Value) -> String {
     assert!(web.join("node_modules").is_dir(), "web/node_modules is missing: `scripts/setup.sh smoke` installs it");
     let output = Command::new("node")
         .arg(web.join("tests").join(script))
-        .env("GIVEN", params.to_string())
+        .env("TEST_PARAMS", params.to_string())
         .output()
         .expect("node runs: install Node.js 18 or newer");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,4 +1,4 @@
-// What people do with the chat page, and what a back end does meanwhile.
+// Helpers for the chat page tests: user actions and HTTP API calls.
 
 import assert from "node:assert/strict";
 import { testParams } from "./harness.mjs";
@@ -11,10 +11,10 @@ export const waitForText = (where, text) => where.getByText(text).waitFor();
 
 export async function enter(page, label, text) {
   await field(page, label).fill(text);
-  await page.keyboard.clickButton("Enter");
+  await page.keyboard.press("Enter");
 }
 
-/** Writes, and waits for the check mark. */
+/** Sends a message and waits until the server has confirmed it. */
 export async function sendMessage(page, text) {
   await enter(page, "Message", text);
   await waitForText(bubble(page, text), "✓");
@@ -26,6 +26,12 @@ export async function logIn(page) {
   return page;
 }
 
+/** Clicks "Open UID's window" and returns the new window. */
+export async function openWindowAs(page, uid) {
+  const [popup] = await Promise.all([page.waitForEvent("popup"), clickButton(page, `Open ${uid}'s window`)]);
+  return popup;
+}
+
 export async function api(path, body) {
   const request = { method: "POST", headers: { token: testParams.managerToken ?? "" }, body: JSON.stringify(body) };
   const response = await fetch(`http://${testParams.api}${path}`, request);
@@ -34,7 +40,7 @@ export async function api(path, body) {
   return json;
 }
 
-/** Sends from one person to another through the HTTP API. */
+/** Sends a message from one user to another through the HTTP API. */
 export async function sendViaApi(from_uid, channel_id, content, extra = {}) {
   const payload = Buffer.from(JSON.stringify(content)).toString("base64");
   const { data } = await api("/message/send", { from_uid, channel_id, channel_type: 1, payload, ...extra });

@@ -1,20 +1,34 @@
-// Alice and Bob try all that the chat page does. With several nodes, each has the page of another one.
+// Tests every feature of the chat page with two users. In a cluster, they connect to different nodes.
 
 import assert from "node:assert/strict";
-import { api, bubble, enter, field, logIn, sendViaApi, clickButton, sendMessage, waitForText, texts } from "./chat-helpers.mjs";
-import { assertAccessible, withBrowser, testParams, screenshot } from "./harness.mjs";
+import {
+  api,
+  bubble,
+  clickButton,
+  enter,
+  field,
+  logIn,
+  openWindowAs,
+  sendMessage,
+  sendViaApi,
+  texts,
+  waitForText,
+} from "./chat-helpers.mjs";
+import { assertAccessible, screenshot, testParams, withBrowser } from "./harness.mjs";
 
 const isStandalone = testParams.pages.length === 1;
 const openConversation = (page, name) => page.getByRole("listitem").getByText(name, { exact: true }).click();
 
-/** How a page looks does not depend on the number of nodes. */
+/**
+ * Checks accessibility and takes a screenshot if `name` is set. Skipped in a cluster, where the page looks the same.
+ */
 async function checkAppearance(page, name) {
   if (!isStandalone) return;
   await assertAccessible(page);
   if (name) await screenshot(page, name);
 }
 
-/** A photograph, as far as its size goes. Runs in the page. */
+/** Returns a photo-sized JPEG as base64. Runs in the browser. */
 function generatePhoto() {
   const canvas = Object.assign(document.createElement("canvas"), { width: 2000, height: 600 });
   const context = canvas.getContext("2d");
@@ -54,7 +68,7 @@ async function images(alice, bob) {
 }
 
 async function streamedMessage(alice, bob) {
-  // Its last word is held back, so that both are seen with a part of the text.
+  // Hold back the last word, so that both pages can be checked while the text is incomplete.
   let release;
   const released = new Promise((resolve) => (release = resolve));
   await alice.route("**/message/event", async (route) => {
@@ -108,7 +122,7 @@ async function stateSurvivesReload(alice) {
 }
 
 async function typingIndicator(alice, bob) {
-  // The notice lasts a few seconds, so Bob types until it has been seen.
+  // The indicator expires after a few seconds, so Bob keeps typing until Alice's page shows it.
   const keepTyping = (input) => setInterval(() => input.dispatchEvent(new InputEvent("input")), 200);
   const timer = await field(bob, "Message").evaluate(keepTyping);
   await waitForText(alice, "bob is typing…");
@@ -119,7 +133,7 @@ async function typingIndicator(alice, bob) {
 
 async function historyPagination(alice) {
   const all = Array.from({ length: 35 }, (_, n) => `note ${n + 1}.`);
-  // The first two come from a server that stored both under one number.
+  // Import the first two messages with the same `client_msg_no`, as another server may have stored them.
   const messages = all.slice(0, 2).map((content, n) => ({
     message_seq: n + 1,
     message_id: 0,
@@ -143,14 +157,19 @@ async function historyPagination(alice) {
 
 async function untrustedPayloadsRenderAsText(alice) {
   await sendViaApi("carol", "alice", { type: 1, content: "a command" }, { header: { sync_once: 1 } });
-  const payloads = [{ content: "<b>bold</b>" }, { content: {} }, null, { type: 2, url: "http://attacker.example/a.png" }];
+  const payloads = [
+    { content: "<b>bold</b>" },
+    { content: {} },
+    null,
+    { type: 2, url: "http://attacker.example/a.png" },
+  ];
   for (const payload of payloads) await sendViaApi("carol", "alice", payload);
   await bubble(alice, "attacker.example").waitFor();
   const shown = ["<b>bold</b>", '{"content":{}}', "null", "External image: http://attacker.example/a.png"];
   assert.deepEqual((await texts(alice)).slice(35), shown);
 }
 
-/** First nothing reaches Bob, then nothing of his reaches the server, and then his connection breaks. */
+/** Drops Bob's incoming frames, then also his outgoing frames, and then closes his connection. */
 async function reconnect(alice, bob) {
   let first;
   let dropIncoming = false;
@@ -180,6 +199,36 @@ async function reconnect(alice, bob) {
   assert.equal(messages.length, 7, "duplicates, typing indicators and read receipts must not be stored");
 }
 
+/** "Open bob's window" logs Bob in without a form, ready to type. */
+async function secondWindowIsLoggedIn(alice) {
+  const bob = await openWindowAs(alice, "bob");
+  await waitForText(bob, "Logged in as bob");
+  await bubble(bob, "Did you reach the top?").waitFor();
+  await bob.keyboard.type("From the second window\n");
+  await bubble(alice, "From the second window").waitFor();
+  await sendMessage(alice, "Hello, second window");
+  await bubble(bob, "Hello, second window").waitFor();
+  assert.equal(new URL(bob.url()).search, "?uid=bob&to=alice");
+
+  // The login is valid only once.
+  await bob.reload();
+  await expectLoginForm(bob);
+  await bob.close();
+}
+
+/** The URL alone does not log in, even if the opener is a logged-in window of the same origin. */
+async function linkDoesNotLogIn(alice) {
+  const openLink = () => void window.open("?uid=bob&to=alice");
+  const [popup] = await Promise.all([alice.waitForEvent("popup"), alice.evaluate(openLink)]);
+  await expectLoginForm(popup);
+  await popup.close();
+}
+
+async function expectLoginForm(page) {
+  assert.equal(await field(page, "User ID").inputValue(), "bob");
+  assert.ok(await page.getByRole("button", { name: "Start chatting" }).isEnabled(), "no login may be in progress");
+}
+
 await withBrowser(async (open) => {
   const alice = await open(testParams.pages[0], { viewport: { width: 960, height: 620 } });
   await field(alice, "User ID").waitFor();
@@ -198,4 +247,6 @@ await withBrowser(async (open) => {
   await historyPagination(alice);
   await untrustedPayloadsRenderAsText(alice);
   await reconnect(alice, bob);
+  await secondWindowIsLoggedIn(alice);
+  await linkDoesNotLogIn(alice);
 });

@@ -1,4 +1,4 @@
-// What the console is to show: people who talk over real connections, and a back end that is told of it.
+// Test data and helpers for the console tests: users who chat over real connections, and a webhook backend.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -32,7 +32,7 @@ export async function waitUntil(description, condition) {
   }
 }
 
-/** Waits until the page has loaded all its parts, and fails if one of them could not be. */
+/** Waits until all parts of the page have loaded, and fails if one shows an error. */
 export async function waitUntilLoaded(page) {
   await page.waitForFunction(() => document.querySelector("h1") && !document.querySelector("[aria-busy=true]"));
   assert.deepEqual(await page.getByRole("alert").allInnerTexts(), []);
@@ -42,7 +42,10 @@ export const waitForText = (within, expected) => within.getByText(expected).firs
 export const card = (page, name) => page.getByRole("article", { name, exact: true });
 export const row = (within, name) => within.getByRole("row", { name }).first();
 
-/** A client that speaks JSON-RPC over TCP. No text here holds a brace, so documents end where their braces do. */
+/**
+ * Connects a JSON-RPC client over TCP and returns its send function. Documents are split by counting braces, which
+ * works because no string in these tests contains one.
+ */
 async function connectClient(uid, node, { acknowledges = true } = {}) {
   const [host, port] = testParams.nodes[node % testParams.nodes.length].tcp.split(":");
   const socket = connect(port, host).setEncoding("utf8").setNoDelay().setMaxListeners(100).unref();
@@ -64,13 +67,16 @@ async function connectClient(uid, node, { acknowledges = true } = {}) {
     write({ id: `r${++requestCount}`, method, params });
     return (await once(socket, `r${requestCount}`, { signal: AbortSignal.timeout(60_000) }))[0];
   }
-  assert.equal((await request("connect", { uid, token: TOKEN, deviceId: `${uid}-phone`, deviceFlag: 0 })).reasonCode, 1);
+  assert.equal(
+    (await request("connect", { uid, token: TOKEN, deviceId: `${uid}-phone`, deviceFlag: 0 })).reasonCode,
+    1,
+  );
   setInterval(() => write({ id: "ping", method: "ping" }), 30_000).unref();
   return (channelId, content, clientMsgNo) =>
     request("send", { channelId, channelType: channelId === "team" ? 2 : 1, clientMsgNo, payload: payload(content) });
 }
 
-/** It fails on calls that hold `rejects`, and keeps the others. */
+/** Starts a webhook backend that fails requests containing `rejectText` and records the others in `accepted`. */
 async function startBackend() {
   const state = { rejectText: "invoice-7", accepted: [] };
   const server = createServer(async (request, response) => {
@@ -88,7 +94,10 @@ async function startBackend() {
   return state;
 }
 
-/** In the team, Bob gets everything, Carol is offline, Dave's phone never acknowledges, Erin joins late and Mallory is no member. */
+/**
+ * Creates the users, channels and messages. In the group "team", Bob receives everything, Carol is offline, Dave never
+ * acknowledges, Erin joins late and Mallory is not a member.
+ */
 export async function createFixture() {
   const backend = await startBackend();
   await Promise.all(

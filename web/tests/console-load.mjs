@@ -1,8 +1,8 @@
-// What the start page costs with many channels. Its requests and bytes are checked; times are only printed.
+// Measures the cost of the Overview page with many channels. Checks requests and download size; only prints timings.
 
 import assert from "node:assert/strict";
-import { api, payload, waitUntil, url } from "./console-fixture.mjs";
-import { withBrowser, testParams } from "./harness.mjs";
+import { api, payload, url, waitUntil } from "./console-fixture.mjs";
+import { testParams, withBrowser } from "./harness.mjs";
 
 const BYTES_MAX = 80_000;
 const last = testParams.channels - 1;

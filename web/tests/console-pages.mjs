@@ -1,16 +1,29 @@
-// Every page of the console, at the first of three nodes.
+// Tests every page of the console on the first node of a three-node cluster.
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import { MARKUP, TEAM, TOKEN, api, card, payload, row, waitForText, waitUntilLoaded, waitUntil, url, createFixture } from "./console-fixture.mjs";
-import { assertAccessible, withBrowser, testParams, screenshot } from "./harness.mjs";
+import {
+  MARKUP,
+  TEAM,
+  TOKEN,
+  api,
+  card,
+  createFixture,
+  payload,
+  row,
+  url,
+  waitForText,
+  waitUntil,
+  waitUntilLoaded,
+} from "./console-fixture.mjs";
+import { assertAccessible, screenshot, testParams, withBrowser } from "./harness.mjs";
 
 const clickButton = (within, name) => within.getByRole("button", { name, exact: true }).click();
 const clickLink = (within, name) => within.getByRole("link", { name, exact: true }).first().click();
 
 async function enter(page, label, text) {
   await page.getByLabel(label).fill(text);
-  await page.keyboard.clickButton("Enter");
+  await page.keyboard.press("Enter");
 }
 
 async function search(page, text) {
@@ -27,7 +40,7 @@ async function checkAppearance(page, name) {
 }
 
 async function overview(page, { mallory }) {
-  // The picture wants two minutes of charts, and the test only something that is recent.
+  // Generate traffic: two minutes to fill the charts for the screenshot, otherwise one second.
   for (let n = 0, end = Date.now() + (process.env.UPDATE ? 120_000 : 1_000); Date.now() < end; n++) {
     await Promise.all([mallory("alice", `Offer ${n}`), sleep(150 + 100 * Math.sin(n / 40))]);
   }
@@ -69,7 +82,7 @@ async function delivery(page, { lunch }) {
   await checkAppearance(page, "delivery");
 }
 
-/** When the trail has forgotten a message, nobody is called a stranger who is none. */
+/** Without timeline data, the console must report an unknown status and not wrongly claim that a user is excluded. */
 async function deliveryWithoutTimeline(page) {
   await page.route("**/timeline?*", (route) => route.fulfill({ json: { complete_since_ms: null, steps: [] } }));
   async function sendAndOpen(client_msg_no, uid, extra) {
@@ -148,7 +161,9 @@ async function hooks(page, { alice, backend }) {
   await waitForText(deadLetters, '"client_msg_no": "invoice-7"');
   backend.rejectText = "webhook.test";
   await clickButton(deadLetters, "Retry");
-  await waitUntil("the retried dead letter to reach the backend", () => backend.accepted.some((call) => call.includes("invoice-7")));
+  await waitUntil("the retried dead letter to reach the backend", () =>
+    backend.accepted.some((call) => call.includes("invoice-7")),
+  );
   await waitForText(deadLetters, /^None$/);
   await clickButton(page, "Send test event");
   await waitForText(page, "webhook: status 500");
@@ -169,7 +184,10 @@ async function plugins(page) {
 
 async function cluster(page) {
   await clickLink(page, "Cluster");
-  await waitForText(page, "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 with lagging replicas.");
+  await waitForText(
+    page,
+    "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 with lagging replicas.",
+  );
   await checkAppearance(page, "cluster");
   await page.getByRole("radio", { name: /^9 1$/ }).check();
   await clickButton(card(page, "Slot 9"), "Transfer to node 2");

@@ -1,13 +1,14 @@
-// The console of one node with an account that only reads: by keyboard alone, and then in Chinese, dark, on a phone.
+// Tests the console on one node with a read-only account: first with the keyboard only, then in Chinese with the dark
+// theme on a phone-sized screen.
 
 import assert from "node:assert/strict";
-import { waitForText, waitUntilLoaded, url, createFixture } from "./console-fixture.mjs";
-import { assertAccessible, withBrowser, screenshot } from "./harness.mjs";
+import { createFixture, url, waitForText, waitUntilLoaded } from "./console-fixture.mjs";
+import { assertAccessible, screenshot, withBrowser } from "./harness.mjs";
 
 async function tabTo(page, target) {
   for (let presses = 0; !(await target.evaluate((element) => element === document.activeElement)); presses++) {
     assert.ok(presses < 60, `${target} is not reachable with Tab`);
-    await page.keyboard.clickButton("Tab");
+    await page.keyboard.press("Tab");
   }
 }
 
@@ -25,7 +26,7 @@ async function navigateByKeyboard(page, lunch) {
   await waitForText(page, "Delivered to bob");
   await type(page.getByRole("link", { name: "Cluster" }), "\n");
   await tabTo(page, page.getByRole("radio").first());
-  await page.keyboard.clickButton("ArrowRight");
+  await page.keyboard.press("ArrowRight");
   await waitForText(page, /^Slot 1$/);
   await type(page.getByRole("button", { name: "Dark" }), "\n");
   await type(page.getByRole("button", { name: "中文" }), "\n");

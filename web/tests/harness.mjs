@@ -1,8 +1,9 @@
-// What the tests in a browser share. tests/support/browser.rs starts each of them, beside servers that it has started.
+// Shared code of the browser tests. tests/support/browser.rs runs each script against servers that the Rust test has
+// started. Environment variables:
 //
-//     GIVEN='{"url": ...}'   what the test is told
-//     UPDATE=1               writes the pictures in docs/pictures anew
-//     FRESH=chat             takes that page from its dist/ and not from the server, which saves compiling the server
+// - TEST_PARAMS: the test's parameters, as JSON.
+// - UPDATE=1: regenerates the screenshots in docs/pictures.
+// - USE_DIST=chat: loads that page from its dist/ instead of from the server, so the server need not be rebuilt.
 
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
@@ -12,17 +13,19 @@ import { gunzipSync } from "node:zlib";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
-/** How long anything is waited for. Only a test that fails waits so long. */
+/** Timeout of every wait. Only a failing test reaches it. */
 const TIMEOUT_MS = 90_000;
 
-/** What the Rust side has said. */
+/** The parameters passed by the Rust test. */
 export const testParams = JSON.parse(process.env.TEST_PARAMS ?? "{}");
 
 const resolvePath = (path) => fileURLToPath(new URL(path, import.meta.url));
 
 function findChromium() {
   const candidates = process.env.PATH.split(delimiter).map((folder) => join(folder, "chromium"));
-  return candidates.find(existsSync) ?? assert.fail("chromium is not on the PATH: `scripts/setup.sh smoke` installs it");
+  return (
+    candidates.find(existsSync) ?? assert.fail("chromium is not on the PATH: `scripts/setup.sh smoke` installs it")
+  );
 }
 
 function serveFromDist(page, name) {
@@ -37,11 +40,11 @@ function serveFromDist(page, name) {
 }
 
 /**
- * Runs `test(open)` with a browser. `open(url, options)` gives a window that shares nothing with the others; the options
- * are those of Playwright's contexts. An uncaught error in any window fails the test, and so does a breach of its policy.
+ * Launches a browser and runs `test(open)`. `open(url, options)` returns a page in a new, isolated context; `options`
+ * are Playwright context options. An uncaught error or CSP violation on any page fails the test.
  */
 export async function withBrowser(test) {
-  // To the browser, a page that did not come from the server is not of this machine.
+  // Chromium does not treat a page from an intercepted request as local, and would block its requests to localhost.
   const args = process.env.USE_DIST ? ["--disable-features=LocalNetworkAccessChecks"] : [];
   const browser = await chromium.launch({ executablePath: findChromium(), args: ["--disable-gpu", ...args] });
   const errors = [];
@@ -70,18 +73,18 @@ export async function withBrowser(test) {
   }
 }
 
-/** Fails when axe has anything against the page as it is now. */
+/** Fails if axe finds an accessibility violation on the page. */
 export async function assertAccessible(page) {
   if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
-  // To preload is to fetch the style sheets once more, which a page's policy need not allow.
+  // Preloading fetches the style sheets again, which the page's CSP may forbid.
   const { violations } = await page.evaluate(() => window.axe.run({ preload: false, resultTypes: ["violations"] }));
   const found = violations.flatMap(({ id, nodes }) => nodes.map((n) => `${id} at ${n.target}: ${n.failureSummary}`));
   assert.deepEqual(found, [], `accessibility violations on ${page.url()}:\n${found.join("\n")}`);
 }
 
-/** With UPDATE=1, keeps what the window shows as docs/pictures/NAME.png. */
+/** Saves a screenshot as docs/pictures/NAME.png if UPDATE=1. */
 export async function screenshot(page, name, options = {}) {
   if (!process.env.UPDATE) return;
-  // Playwright would hide the caret with an inline style.
+  // By default Playwright hides the caret with an inline style, which violates the CSP.
   await page.screenshot({ path: resolvePath(`../../docs/pictures/${name}.png`), caret: "initial", ...options });
 }

@@ -1,4 +1,7 @@
-//! Calls that the HTTP edge makes into the core. The edge parses and formats; the core decides.
+//! API requests that the HTTP layer passes to a shard, and their responses.
+//!
+//! The HTTP layer only parses and formats; the core makes all decisions. A request that is being executed is a *call*.
+//! Section numbers refer to docs/spec/http-api.md.
 
 mod forward;
 pub mod hooks;
@@ -23,242 +26,453 @@ use wukong_store::Record;
 use wukong_store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_store::lists::{ChannelFlags, ChannelRecord, ListKind};
 
-/// A call (http-api.md gives the routes). Channel ids are in client form, as the routes take them, where a `login_uid`, `uid` or
-/// `from_uid` stands beside them; in stored form otherwise.
+/// An API request.
+///
+/// A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
+/// for a person channel. The *stored form* is the same for all users, for example `alice@bob`. An id is in client form
+/// if the request also has a `login_uid`, `uid` or `from_uid`, and in stored form otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApiRequest {
-    /// POST /user/token (http-api 8.1).
-    SetToken { uid: Text, token: Text, device_flag: u8, device_level: u8 },
-    /// POST /user/device_quit (8.2): these flags lose their tokens and connections.
-    QuitDevices { uid: Text, flags: Vec<u8> },
-    /// POST /conn/kick (9): DISCONNECT 12, closed after 2 s; /conn/remove: closed at once. To the shard that has it, which may not
-    /// have it any more. Node 0 in its address is this process.
-    CloseConn { conn: ConnRef, kick: bool },
-    /// POST /user/onlinestatus (8.3). Answer: `Online`.
-    OnlineStatus { uids: Vec<Text> },
-    /// POST /user/systemuids_add and _remove (8.4).
-    ChangeSystemUids { uids: Vec<Text>, add: bool },
-    /// GET /user/systemuids (8.5). Answer: `Uids`.
+    /// Stores the login token of a device type (`POST /user/token`, http-api 8.1).
+    SetToken {
+        /// The user who logs in with the token.
+        uid: Text,
+        /// The new token.
+        token: Text,
+        /// The device type: 0 app, 1 web, 2 PC.
+        device_flag: u8,
+        /// The device level: 0 slave, 1 master.
+        device_level: u8,
+    },
+    /// Removes the tokens of some device types and closes their connections (`POST /user/device_quit`, http-api 8.2).
+    QuitDevices {
+        /// The user to log out.
+        uid: Text,
+        /// The device types to log out: 0 app, 1 web, 2 PC.
+        flags: Vec<u8>,
+    },
+    /// Closes one connection (`POST /conn/kick` and `/conn/remove`, http-api 9).
+    ///
+    /// The request goes to the shard that owns the connection. The connection may already be closed.
+    CloseConn {
+        /// The connection to close. Node 0 in its address means this process.
+        conn: ConnRef,
+        /// If `true`, sends DISCONNECT with reason 12 and closes after 2 s. If `false`, closes immediately.
+        kick: bool,
+    },
+    /// Lists the connections of some users (`POST /user/onlinestatus`, http-api 8.3). Returns [`ApiResponse::Online`].
+    OnlineStatus {
+        /// The users to look up.
+        uids: Vec<Text>,
+    },
+    /// Adds or removes system accounts (`POST /user/systemuids_add` and `/user/systemuids_remove`, http-api 8.4).
+    ChangeSystemUids {
+        /// The accounts to add or remove.
+        uids: Vec<Text>,
+        /// `true` adds the accounts, and `false` removes them.
+        add: bool,
+    },
+    /// Lists the system accounts (`GET /user/systemuids`, http-api 8.5). Returns [`ApiResponse::Uids`].
     SystemUids,
-    /// POST /message/send (4.1). Answer: `Sent`.
+    /// Sends one message (`POST /message/send`, http-api 4.1). Returns [`ApiResponse::Sent`].
     Send(Box<SendRequest>),
-    /// POST /message/sendbatch (4.2): one person message to each. Answer: `SentBatch`.
-    SendBatch { from_uid: Text, subscribers: Vec<Text>, flags: Flags, payload: Bytes },
-    /// POST /message/import (21.6): the next messages of a channel, as another server stored them. Id 0: it gets a new one.
-    Import { channel: ChannelKey, messages: Vec<Record> },
-    /// POST /channel (6.1) and /channel/info (6.2): writes the whole record. Members are changed by `ChangeList`.
-    SetChannel { channel: ChannelKey, flags: ChannelFlags },
-    /// POST /channel/delete (6.3). A channel without a record stays without.
-    Disband { channel: ChannelKey },
-    /// POST /channel/subscriber_*, blacklist_*, whitelist_* (6.4 to 6.8).
-    ChangeList { channel: ChannelKey, list: ListKind, change: ListChange },
-    /// GET /channel/whitelist (6.9), and the other lists: a page after the uid `after`, in order. Answer: `List`.
-    ReadList { channel: ChannelKey, list: ListKind, after: Text, limit: u32 },
-    /// GET /channel/info: its flags, and how many are on its lists. Answer: `Channel`.
-    ReadChannel { channel: ChannelKey },
-    /// POST /channel/messagesync (http-api 4.8). Answer: `Messages`.
+    /// Sends a message to many users, each in their own person channel (`POST /message/sendbatch`, http-api 4.2).
+    /// Returns [`ApiResponse::SentBatch`].
+    SendBatch {
+        /// The sender. Must not be blank.
+        from_uid: Text,
+        /// The recipients, at most `limits::SEND_BATCH_MAX`.
+        subscribers: Vec<Text>,
+        /// The header flags of each message.
+        flags: Flags,
+        /// The payload of each message, 1 to `limits::PAYLOAD_MAX` bytes.
+        payload: Bytes,
+    },
+    /// Appends messages that another server stored (`POST /message/import`, http-api 21.6).
+    Import {
+        /// The channel to append to.
+        channel: ChannelKey,
+        /// The next messages of the channel, in seq order. A message with id 0 gets a new id.
+        messages: Vec<Record>,
+    },
+    /// Creates or overwrites a channel's record (`POST /channel` and `/channel/info`, http-api 6.1 and 6.2). Members
+    /// are changed separately, with [`Self::ChangeList`].
+    SetChannel {
+        /// The channel to create or update.
+        channel: ChannelKey,
+        /// The new values of all flags.
+        flags: ChannelFlags,
+    },
+    /// Marks a channel as disbanded (`POST /channel/delete`, http-api 6.3). Does not create a record if there is none.
+    Disband {
+        /// The channel to disband.
+        channel: ChannelKey,
+    },
+    /// Changes a member list, deny list or allow list (`POST /channel/subscriber_*`, `blacklist_*` and `whitelist_*`,
+    /// http-api 6.4 to 6.8).
+    ChangeList {
+        /// The channel that has the list.
+        channel: ChannelKey,
+        /// The list to change.
+        list: ListKind,
+        /// The uids to add, remove or set.
+        change: ListChange,
+    },
+    /// Reads one page of a channel's list, in uid order (`GET /channel/whitelist`, http-api 6.9, and the routes of the
+    /// other lists). Returns [`ApiResponse::List`].
+    ReadList {
+        /// The channel that has the list.
+        channel: ChannelKey,
+        /// The list to read.
+        list: ListKind,
+        /// The last uid of the previous page, or empty for the first page.
+        after: Text,
+        /// The maximum number of entries to return.
+        limit: u32,
+    },
+    /// Reads a channel's flags and the sizes of its lists (`GET /channel/info`). Returns [`ApiResponse::Channel`].
+    ReadChannel {
+        /// The channel to read.
+        channel: ChannelKey,
+    },
+    /// Reads a range of messages (`POST /channel/messagesync`, http-api 4.8). Returns [`ApiResponse::Messages`].
     MessageSync(MessageSync),
-    /// POST /messages (4.5), /message (4.6), GET /message/byclientmsgno (4.7): matches in the order of the three lists, misses left
-    /// out. Answer: `Messages`.
-    FindMessages { locator: ChannelLocator, seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text> },
-    /// GET /channel/last_message (4.10) and max_message_seq (4.9). Answer: `Messages`, with the last seq as `end`; at most one.
-    LastMessage { locator: ChannelLocator },
-    /// POST /conversation/sync (http-api 7.1). Answer: `Conversations`.
+    /// Looks up individual messages (`POST /messages`, `POST /message` and `GET /message/byclientmsgno`, http-api 4.5
+    /// to 4.7).
+    ///
+    /// Returns [`ApiResponse::Messages`] with the matches in the order of the three lists. Missing messages are
+    /// omitted.
+    FindMessages {
+        /// The channel, and the user for whom it is read.
+        locator: ChannelLocator,
+        /// The seqs to look up.
+        seqs: Vec<u64>,
+        /// The message ids to look up.
+        ids: Vec<i64>,
+        /// The `client_msg_no` values to look up. Each can match several messages.
+        client_msg_nos: Vec<Text>,
+    },
+    /// Reads a channel's newest message and last seq (`GET /channel/last_message` and `/channel/max_message_seq`,
+    /// http-api 4.10 and 4.9).
+    ///
+    /// Returns [`ApiResponse::Messages`] with at most one message, and with the last seq in `end`.
+    LastMessage {
+        /// The channel, and the user for whom it is read.
+        locator: ChannelLocator,
+    },
+    /// Lists a user's conversations (`POST /conversation/sync`, http-api 7.1). Returns [`ApiResponse::Conversations`].
     ConversationSync(ConversationSync),
-    /// POST /conversation/syncByChannels (7.2): one row per channel, in this order. Answer: `Conversations`.
-    SyncByChannels { uid: Text, channels: Vec<(Text, u8)>, msg_count: i64 },
-    /// POST /conversation/channels (7.3). Answer: `Channels`, in stored form.
-    ConversationChannels { uid: Text },
-    /// GET /user/channels: a page of them, behind `after`. Answer: `Channels`, in the order of pages.
-    UserChannels { uid: Text, after: Option<ChannelKey>, limit: u32 },
-    /// POST /conversations/clearUnread, setUnread, delete (7.5 to 7.7).
-    MoveCursor { uid: Text, channel_id: Text, channel_type: u8, to: CursorMove },
-    /// POST /message/sync (4.3). Answer: `Commands`.
-    CommandSync { uid: Text, limit: u32 },
-    /// POST /message/event (5.2). Answer: `Event`.
+    /// Reads the given conversations of a user (`POST /conversation/syncByChannels`, http-api 7.2).
+    ///
+    /// Returns [`ApiResponse::Conversations`] with one entry per channel, in request order.
+    SyncByChannels {
+        /// The user whose conversations are read.
+        uid: Text,
+        /// The id and type of each channel.
+        channels: Vec<(Text, u8)>,
+        /// The maximum number of recent messages per conversation. 0 or less selects the default.
+        msg_count: i64,
+    },
+    /// Lists the channels of all conversations of a user (`POST /conversation/channels`, http-api 7.3). Returns
+    /// [`ApiResponse::Channels`].
+    ConversationChannels {
+        /// The user whose channels are listed.
+        uid: Text,
+    },
+    /// Reads one page of a user's channels, in storage order (`GET /user/channels`). Returns [`ApiResponse::Channels`].
+    UserChannels {
+        /// The user whose channels are listed.
+        uid: Text,
+        /// The last channel of the previous page, in stored form, or `None` for the first page.
+        after: Option<ChannelKey>,
+        /// The maximum number of channels to return.
+        limit: u32,
+    },
+    /// Moves a user's read cursor (`POST /conversations/clearUnread`, `setUnread` and `delete`, http-api 7.5 to 7.7).
+    MoveCursor {
+        /// The user who owns the cursor.
+        uid: Text,
+        /// The channel id, in client form.
+        channel_id: Text,
+        /// The channel type.
+        channel_type: u8,
+        /// The new position.
+        to: CursorMove,
+    },
+    /// Reads a user's unacknowledged commands (`POST /message/sync`, http-api 4.3). Returns [`ApiResponse::Commands`].
+    CommandSync {
+        /// The user whose commands are read.
+        uid: Text,
+        /// The maximum number of commands. 0 means `limits::COMMANDS_DEFAULT`.
+        limit: u32,
+    },
+    /// Appends an event to a message (`POST /message/event`, http-api 5.2). Returns [`ApiResponse::Event`].
     AppendEvent(Box<EventRequest>),
-    /// POST /message/eventsync (5.3). Answer: `Events`.
+    /// Reads the event lanes of a message (`POST /message/eventsync`, http-api 5.3). Returns [`ApiResponse::Events`].
     EventSync(Box<EventSync>),
-    /// POST /message/syncack (4.4): the last answer to `CommandSync` was dealt with.
-    CommandAck { uid: Text },
-    /// The channel's log goes, and whatever is derived from it; its next message begins a new log at seq 1 (cluster-and-raft
-    /// S80). The id is in stored form. Done: nothing of the old log is read, and nothing is added to it, any more. A channel that is
-    /// not there is deleted already.
-    DeleteChannel { channel_id: Text, channel_type: u8 },
-    /// The routes below /hooks.
+    /// Acknowledges the commands that the last [`Self::CommandSync`] returned (`POST /message/syncack`, http-api 4.4).
+    CommandAck {
+        /// The user who has processed the commands.
+        uid: Text,
+    },
+    /// Deletes a channel's log and all data derived from it (cluster-and-raft S80). The channel's next message starts a
+    /// new log at seq 1.
+    ///
+    /// After [`ApiResponse::Done`], the old log is never read or appended to again. Deleting a channel that does not
+    /// exist succeeds.
+    DeleteChannel {
+        /// The channel id, in stored form.
+        channel_id: Text,
+        /// The channel type.
+        channel_type: u8,
+    },
+    /// An administrative request about hooks (the routes under `/hooks`).
     Hooks(HookRequest),
-    /// Where a user may search: in all their channels, or `only` in this one, in stored form. Answer: `Readable`.
-    ReadableChannels { uid: Text, only_channel: Option<ChannelKey> },
-    /// That node is to lead the slot. Done: it does, and the balance leaves the slot there for as long as it does.
-    TransferSlot { slot: SlotId, to: NodeId },
-    /// Rules of retention, and what deletes messages and users.
+    /// Lists the channels in which a user may search. Returns [`ApiResponse::Readable`].
+    ReadableChannels {
+        /// The user who searches.
+        uid: Text,
+        /// Restricts the result to this channel, in stored form. `None` means all of the user's channels.
+        only_channel: Option<ChannelKey>,
+    },
+    /// Transfers the leadership of a slot.
+    ///
+    /// After [`ApiResponse::Done`], the target node leads the slot. Automatic rebalancing does not move the slot for as
+    /// long as that node remains its leader.
+    TransferSlot {
+        /// The slot to transfer.
+        slot: SlotId,
+        /// The node that becomes the leader.
+        to: NodeId,
+    },
+    /// Manages retention rules, deletes messages or erases a user.
     Retention(Box<RetentionRequest>),
 }
 
-/// A message that a back end sends (http-api 4.1). Without `check` the sender acts as the system device: lists are not asked, flags are.
+/// A message that a backend sends through the API (http-api 4.1).
+///
+/// Unless `check` is set, the message is sent as the system device: the channel's flags apply, but its lists do not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendRequest {
-    /// Empty: the system uid.
+    /// The sender. Empty means the system uid.
     pub from_uid: Text,
-    /// Client form; empty for a command to `subscribers`.
+    /// The channel id, in client form. Empty for a command that is sent to `subscribers`.
     pub channel_id: Text,
+    /// The channel type. 0 if `channel_id` is empty.
     pub channel_type: u8,
-    /// Without a channel: a command to exactly these. Beside one: the audience of a message in its log.
+    /// Without `channel_id`, the exact recipients of a command. With `channel_id`, the message's audience: the message
+    /// is stored in the channel's log but hidden from other users.
     pub subscribers: Vec<Text>,
+    /// The header flags, such as `no_persist` and `sync_once`.
     pub flags: Flags,
+    /// The setting bits, as in a SEND frame.
     pub setting: Setting,
-    /// Empty: made from the message id.
+    /// The sender's deduplication key. If empty, it is derived from the message id.
     pub client_msg_no: Text,
+    /// The lifetime of the message in seconds. 0 means that it never expires.
     pub expire: u32,
+    /// The topic of the message, at most 255 bytes. May be empty.
     pub topic: Text,
+    /// The message body, 1 to `limits::PAYLOAD_MAX` bytes.
     pub payload: Bytes,
-    /// Answer once the outcome is known; otherwise at once, with seq 0 and reason 1.
+    /// If `true`, the response waits for the outcome. If `false`, it is sent immediately, with seq 0 and reason 1.
     pub wait: bool,
-    /// It is judged like a SEND of `from_uid`: by their rights, and by whoever is asked before a message is accepted.
+    /// If `true`, the message is checked like a SEND from `from_uid`: the user's permissions and the interceptors
+    /// apply.
     pub check: bool,
-    /// A plugin sends it.
+    /// Whether a plugin sent the message.
     pub from_plugin: bool,
 }
 
-/// An event of a message (http-api 5.2).
+/// An event to append to a message, such as a text delta or the end of a stream (http-api 5.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRequest {
-    /// Client form, as for a message of `from_uid`.
+    /// The channel id, in client form as `from_uid` would write it.
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
-    /// Who sent the message. Empty: as its session says, else the system.
+    /// The sender of the message. If empty, it is taken from the message's stream session, or else it is the system
+    /// uid.
     pub from_uid: Text,
-    /// 0: as its session says.
+    /// The id of the message. If 0, it is taken from the message's stream session.
     pub message_id: i64,
+    /// The `client_msg_no` of the message.
     pub client_msg_no: Text,
+    /// The caller's id for this event, 1 to 255 bytes.
     pub event_id: Text,
-    /// Compared without case and blanks.
+    /// The kind of event, such as `stream.delta`. Comparisons ignore case and surrounding whitespace.
     pub event_type: Text,
-    /// Empty: `main`.
+    /// The key of the lane that the event belongs to. Empty means `main`.
     pub event_key: Text,
+    /// The visibility of the event. `private` and `restricted` hide the lane unless a reader sets
+    /// [`EventSync::include_private`].
     pub visibility: Text,
-    /// ms; 0: now.
+    /// The time of the event, in Unix milliseconds. 0 means now.
     pub occurred_at: i64,
-    /// JSON text, or empty.
+    /// The event data as JSON text, or empty.
     pub payload: Bytes,
 }
 
-/// A question for the lanes of a message (http-api 5.3).
+/// A query for the event lanes of a message (http-api 5.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventSync {
-    /// May be empty where `channel_id` is in stored form.
+    /// The user from whose side `channel_id` is written. May be empty if `channel_id` is in stored form.
     pub from_uid: Text,
+    /// The channel id, in client form, or in stored form if `from_uid` is empty.
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
+    /// The `client_msg_no` of the message.
     pub client_msg_no: Text,
-    /// Empty: all.
+    /// The key of the lane to read. Empty means all lanes.
     pub event_key: Text,
-    /// Lanes whose last event is above it.
+    /// Only lanes whose last event has a higher seq are returned.
     pub after_seq: u64,
-    /// 0: 200; at most 2000.
+    /// The maximum number of lanes. 0 means 200, and values above 2000 mean 2000.
     pub limit: u32,
-    /// Lanes whose last event is not for everybody, too.
+    /// Whether to include lanes whose last event is private or restricted.
     pub include_private: bool,
-    /// The message with which the lanes will be shown: those of another one that has an audience are not told. 0: the back end asks.
+    /// The id of the message with which the lanes will be shown, or 0 if a backend makes the request.
+    ///
+    /// If it is not 0, lanes are omitted when they belong to another message that has an audience.
     pub for_message_id: i64,
 }
 
-/// A channel as a reader names it.
+/// Identifies a channel from the point of view of the user who reads it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelLocator {
-    /// May be empty where `channel_id` is in stored form.
+    /// The user for whom the channel is read. May be empty if `channel_id` is in stored form.
     pub login_uid: Text,
+    /// The channel id, in client form, or in stored form if `login_uid` is empty.
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
 }
 
-/// A change of one of a channel's lists. Up to `limits::LIST_CHANGE_MAX` uids; repeated ones count once.
+/// A change to one of a channel's lists. It holds at most `limits::LIST_CHANGE_MAX` uids. Duplicates count once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListChange {
+    /// Adds these users to the list.
     Add(Vec<Text>),
+    /// Removes these users from the list.
     Remove(Vec<Text>),
-    /// These and nobody else, from one moment to the next.
+    /// Atomically replaces the whole list with these users.
     Set(Vec<Text>),
 }
 
-/// Where a read position moves (http-api 7.5 to 7.7).
+/// The new position of a user's read cursor (http-api 7.5 to 7.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CursorMove {
-    /// Everything is read.
+    /// Marks all messages as read.
     Clear,
-    /// So many are unread, or all there are. May move back (decisions D8).
+    /// Leaves this many messages unread, or all messages if there are fewer. The cursor may move back (decisions D8).
     Unread(u64),
-    /// Nothing up to the newest message is shown any more.
+    /// Hides all current messages of the conversation from the user.
     Delete,
 }
 
+/// A query for a range of a channel's messages (http-api 4.8, semantics 6.6).
+///
+/// If `start` and `end` are both 0, the query returns the newest messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageSync {
+    /// The user for whom the channel is read.
     pub login_uid: Text,
+    /// The channel id, in client form.
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
+    /// The seq at which reading starts (inclusive).
     pub start: u64,
+    /// The seq at which reading stops (exclusive). 0 means no bound.
     pub end: u64,
-    /// As given by the caller; 0 or less means 100, above 10,000 means 10,000.
+    /// The maximum number of messages, as the caller gave it. 0 or less means 100, and values above 10,000 mean 10,000.
     pub limit: i64,
-    /// pull_mode 1.
+    /// If `true`, reads toward newer messages (`pull_mode` 1). If `false`, reads toward older messages.
     pub pull_up: bool,
 }
 
+/// A query for a user's conversations, ordered by their newest message (http-api 7.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationSync {
+    /// The user whose conversations are read.
     pub uid: Text,
+    /// If positive, only messages above the user's read cursor are returned, except in channels with a nonzero seq in
+    /// `last_seqs`.
     pub version: i64,
-    /// What the client holds: channel id in client form, type, last seq.
+    /// The last message that the client has of each channel, as (channel id in client form, channel type, seq).
     pub last_seqs: Vec<(Text, u8, u64)>,
+    /// The maximum number of recent messages per conversation. If less than 1, the result is empty.
     pub msg_count: i64,
+    /// If `true`, has the same effect as a positive `version`.
     pub only_unread: bool,
+    /// The channel types to omit. A channel in `last_seqs` is returned regardless of its type.
     pub exclude_types: Vec<u8>,
+    /// The page to return, starting at 1. 0 or less disables paging.
     pub page: i64,
+    /// The number of conversations per page. 0 or less means 100, and values above 500 mean 500.
     pub page_size: i64,
 }
 
-/// Answer to a call.
+/// The response to an [`ApiRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApiResponse {
+    /// The request succeeded and returns no data.
     Done,
+    /// The request failed. With [`Refusal::Timeout`], it may still have taken effect.
     Refused(Refusal),
+    /// The messages that a read found.
     Messages(MessagePage),
+    /// The conversations of a user.
     Conversations(Vec<Conversation>),
+    /// One entry per connection of the requested users.
     Online(Vec<OnlineDevice>),
+    /// The system accounts.
     Uids(Vec<Text>),
+    /// The outcome of [`ApiRequest::Send`].
     Sent(SendResult),
-    /// Who was not sent to, and why.
+    /// The recipients for whom a batch send failed, each with the reason. Empty if all sends succeeded.
     SentBatch(Vec<(Text, ReasonCode)>),
+    /// One page of a channel's list.
     List {
+        /// The entries, in uid order.
         entries: Vec<ListEntry>,
+        /// Whether another page follows.
         more: bool,
     },
+    /// A list of channels, in stored form.
     Channels(Vec<ChannelKey>),
-    /// Channels in stored form, each with the seq up to which the user sees nothing of it.
+    /// The channels that a user may search, in stored form. Each comes with the seq up to which its messages are hidden
+    /// from the user.
     Readable(Vec<(ChannelKey, u64)>),
-    /// Nothing: it has no record.
+    /// A channel's record, or `None` if the channel has no record.
     Channel(Option<Box<ChannelRecord>>),
-    /// Ascending within each channel, whose stored id stands beside each message.
+    /// Commands, each with its channel in stored form, and their events. The commands of each channel are in ascending
+    /// seq order.
     Commands(Vec<(ChannelKey, Record)>, Events),
+    /// The outcome of [`ApiRequest::AppendEvent`].
     Event(EventResponse),
-    /// Lanes by the seq of their last event, and whether there are more.
+    /// Event lanes, sorted by the seq of their last event, and whether more lanes follow.
     Events(Vec<Lane>, bool),
+    /// The response to an [`ApiRequest::Hooks`] that returns data.
     Hooks(Box<HookReport>),
+    /// The response to an [`ApiRequest::Retention`] that returns data.
     Retention(Box<RetentionResponse>),
 }
 
-/// Events of messages that have any, or may have, by message id (http-api 5.4). Text that is in memory stands over what is stored.
+/// The events of each message that has or may have events, by message id (http-api 5.4).
+///
+/// Lane text that is still in memory takes precedence over the stored text.
 pub type Events = BTreeMap<i64, Box<MessageEvents>>;
 
-/// Bytes of messages, with what became of them.
+/// Returns the total size of messages and their events, in bytes.
 #[must_use]
 pub fn total_bytes(records: &[Record], events: &Events) -> usize {
     records.iter().map(Record::size).sum::<usize>() + events.values().map(|e| e.bytes()).sum::<usize>()
 }
 
 impl ApiResponse {
-    /// Of the messages in it.
+    /// Returns the size of the messages and events in this response, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -272,74 +486,95 @@ impl ApiResponse {
     }
 }
 
-/// What became of an event.
+/// The outcome of appending an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventResponse {
+    /// The sender of the message, also if the request omitted it.
     pub from_uid: Text,
+    /// The key of the lane that received the event.
     pub event_key: Text,
-    /// Its own; of a delta that of the last stored event of its key.
+    /// The seq of the event. A delta reports the seq of the last stored event of its lane.
     pub seq: u64,
+    /// The status of the lane after the event.
     pub status: LaneStatus,
 }
 
-/// One connection of a user who was asked for.
+/// One connection of a user in an [`ApiRequest::OnlineStatus`] query.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OnlineDevice {
+    /// The user who is connected.
     pub uid: Text,
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
 }
 
-/// What became of a message of the API. A reason other than success: it is not stored, or (SystemError) perhaps.
+/// The outcome of a message that was sent through the API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendResult {
+    /// The id that the server assigned to the message.
     pub message_id: i64,
-    /// 0: not stored, or not waited for.
+    /// The seq of the message. 0 if the message is not stored, or if the request did not wait for the outcome.
     pub seq: u64,
+    /// The request's `client_msg_no`, or the one that the server generated.
     pub client_msg_no: Text,
+    /// The result code. `SystemError` means that the message may have been stored. Any other failure means that it was
+    /// not.
     pub reason: ReasonCode,
 }
 
-/// Somebody on a list.
+/// One user on a channel's list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListEntry {
+    /// The listed user.
     pub uid: Text,
-    /// Wall time of the change that put them there, ms.
+    /// The time at which the user was added, in Unix milliseconds.
     pub since_ms: u64,
 }
 
-/// Messages in ascending seq order (http-api 4.8).
+/// The result of reading a channel's messages (http-api 4.8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagePage {
+    /// The `start` of the [`MessageSync`] query. 0 for other reads.
     pub start: u64,
+    /// The `end` of the [`MessageSync`] query, or the channel's last seq for [`ApiRequest::LastMessage`]. 0 for other
+    /// reads.
     pub end: u64,
+    /// Whether the read stopped at a limit, so that more messages may match.
     pub more: bool,
-    /// All messages up to this seq are deleted. 0 also if the page lies above all deleted ones.
+    /// All messages up to this seq are deleted. May be 0 if the page lies above all deleted messages.
     pub deleted_to: u64,
-    /// The channel's stored id, which the message objects of the answer are made from (http-api 2.7).
+    /// The channel id in stored form, from which the message objects of the HTTP response are built (http-api 2.7).
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
+    /// The messages, in ascending seq order. [`ApiRequest::FindMessages`] returns them in request order instead.
     pub messages: Vec<Record>,
-    /// Of messages that were synced.
+    /// The events of the messages. Only [`ApiRequest::MessageSync`] fills this field.
     pub events: Events,
 }
 
-/// One row of /conversation/sync.
+/// One conversation in the response to `/conversation/sync`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversation {
-    /// Client form: the peer's uid for a person channel.
+    /// The channel id in client form: the other user's uid for a person channel.
     pub channel_id: Text,
-    /// Stored form, for the message objects.
+    /// The channel id in stored form, from which the message objects of the HTTP response are built.
     pub stored_id: Text,
+    /// The channel type.
     pub channel_type: u8,
+    /// The number of messages above `read_to` that the user can see.
     pub unread: u64,
+    /// The seq up to which the user has read the channel.
     pub read_to: u64,
-    /// Newest first.
+    /// The most recent messages, newest first.
     pub recents: Vec<Record>,
+    /// The events of the messages in `recents`.
     pub events: Events,
 }
 
 impl ApiRequest {
-    /// Whether it may change anything that is stored; those that do wait for space on the disk.
+    /// Returns whether the request is rejected while disk space is low. This applies to most requests that may change
+    /// stored data.
     #[must_use]
     pub fn is_write(&self) -> bool {
         match self {
@@ -360,7 +595,7 @@ impl ApiRequest {
             | Self::EventSync(_)
             | Self::CloseConn { .. } => false,
             Self::Hooks(request) => matches!(request, HookRequest::Replay { .. }),
-            // It is the way to more space.
+            // Retention frees disk space, so it must work while space is low.
             Self::Retention(_) => false,
             Self::Send(send) => !send.flags.no_persist(),
             Self::SendBatch { flags, .. } => !flags.no_persist(),
@@ -378,13 +613,13 @@ impl ApiRequest {
         }
     }
 
-    /// Bytes of messages that are held for it at most, in its answer and in reads for it.
+    /// Returns an upper bound on the bytes of messages that the request holds in memory, in its response and its reads.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         let page_bytes_max = limits::SYNC_BYTES_MAX as usize + limits::PAYLOAD_MAX;
         let page_bytes = |count: usize| limits::PAYLOAD_MAX.saturating_mul(count).min(page_bytes_max);
         match self {
-            // As much again for what became of them.
+            // The factor 2 leaves the same amount of memory for the messages' events.
             Self::MessageSync(query) if query.limit > 0 => {
                 2 * page_bytes(usize::try_from(query.limit).unwrap_or(usize::MAX))
             }
@@ -403,7 +638,9 @@ impl ApiRequest {
         }
     }
 
-    /// The shard of this node to hand the call to: the one that owns its key. In a cluster it goes on to the leader of the slot.
+    /// Returns the local shard that must receive the request, which is the shard that owns the request's key.
+    ///
+    /// In a cluster, that shard forwards the request to the slot's leader.
     #[must_use]
     pub fn target_shard(&self, slots: u16, shards: u8) -> ShardId {
         match self {
@@ -413,6 +650,7 @@ impl ApiRequest {
         }
     }
 
+    /// Returns the slot that the request's key hashes to, or slot 0 if the request has no key.
     fn slot(&self, slots: u16) -> SlotId {
         let key_slot = |key: &str| slot_of(key, slots);
         let channel_slot =
@@ -450,7 +688,7 @@ impl ApiRequest {
             Self::FindMessages { locator, .. } | Self::LastMessage { locator } => {
                 channel_slot(&locator.login_uid, &locator.channel_id, locator.channel_type)
             }
-            // Where its session is.
+            // The stream session is stored in the slot of the client-form channel id.
             Self::AppendEvent(e) => key_slot(&e.channel_id),
             Self::EventSync(q) => channel_slot(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => channel_slot(&q.login_uid, &q.channel_id, q.channel_type),

@@ -1,4 +1,4 @@
-//! What a shard is told when it is made: what the operator chose, and what the shell knows of the data directory.
+//! The configuration of a shard: the operator's settings, and the runtime's information about the data directory.
 
 mod hooks;
 
@@ -16,80 +16,96 @@ use wukong_proto::Text;
 use wukong_raft::config::Replica;
 use wukong_store::cluster::ClusterState;
 
-/// What the operator chose. Equal on all shards of a node but for `shard`.
+/// The settings of a shard. All shards of a node have the same values, except for `shard`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShardConfig {
+    /// The id of this node.
     pub node: NodeId,
+    /// The index of this shard, less than `shards`.
     pub shard: ShardId,
+    /// The number of shards on this node.
     pub shards: u8,
+    /// The number of slots that users and channels hash to. It must be equal on all nodes.
     pub slots: u16,
-    /// Require a token that `/user/token` stored (semantics 3.2 step 2).
+    /// Whether a login needs a token that was stored with `/user/token` (semantics 3.2 step 2).
     pub token_auth: bool,
-    /// Token of the manager uid; without one nobody is the manager.
+    /// The token of `manager_uid`. `None` means that no client can log in as the manager.
     #[serde(skip)]
     pub manager_token: Option<Text>,
     /// The uid that logs in with the manager token.
     pub manager_uid: Text,
-    /// A person's allow list is asked (`whitelistOffOfPerson: false`).
+    /// Whether person channels enforce the recipient's allow list (upstream's `whitelistOffOfPerson: false`).
     pub person_whitelist: bool,
-    /// What one address may do at this shard.
+    /// The connection limits per IP address on this shard.
     pub address_limits: AddressLimits,
-    /// What one user may cost.
+    /// The rate limits per user.
     pub user_limits: UserLimits,
-    /// Bytes waiting to be written to all connections of this shard: beyond it the one with most is closed (`limits::OUTPUT_BUFFER_TOTAL_MAX`).
+    /// The maximum total size of this shard's client output buffers, in bytes. Above it, the connection with the
+    /// largest buffer is closed. Defaults to `limits::OUTPUT_BUFFER_TOTAL_MAX`.
     pub output_buffer_max: usize,
-    /// Payload bytes of RECVs without RECVACK, counted for each connection (`limits::UNACKED_TOTAL_BYTES_MAX`).
+    /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. Above it, each connection
+    /// is limited to an equal share. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
     pub unacked_max: usize,
-    /// Clean rows each slot keeps in memory; results do not depend on it (decisions A4).
+    /// The maximum number of clean rows that each slot caches. It does not affect results (decisions A4).
     pub overlay_rows_max: usize,
-    /// Channels in memory (`limits::CHANNELS_MAX`).
+    /// The maximum number of channels in memory. Defaults to `limits::CHANNELS_MAX`.
     pub channels_max: usize,
-    /// Memory of recent message keys; results do not depend on it.
+    /// The size of the cache of recent message keys for deduplication, in bytes. It does not affect results.
     pub dedup_bytes_max: usize,
-    /// The nodes of the cluster with their stores, this one among them. Empty: this process alone.
+    /// All nodes of the cluster with their store ids, including this node. Empty means a standalone node.
     pub replicas: Vec<Replica>,
-    /// Names the cluster: frames of another one are dropped.
+    /// The cluster id. Frames from another cluster are dropped.
     pub cluster: u128,
-    /// What this node expects in the cluster's slot. None: there is no such slot.
+    /// The cluster state that this node expects in the cluster slot. `None` means that there is no cluster slot.
     pub state: Option<ClusterState>,
-    /// Work mail in flight to one shard, at least `limits::CONNS_PER_UID`; results do not depend on it.
+    /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. It must be at least
+    /// `limits::CONNS_PER_UID`, and does not affect results.
     pub shard_msg_credit: usize,
-    /// Bytes of mail in one frame (`limits::SHARD_LINK_FRAGMENT_BYTES`); results do not depend on it.
+    /// The maximum bytes of shard messages in one frame. It does not affect results. Defaults to
+    /// `limits::SHARD_LINK_FRAGMENT_BYTES`.
     pub fragment_bytes_max: usize,
-    /// For the simulator: one in so many near mails is encoded and decoded; 0: none. Results do not depend on it.
+    /// Simulator setting: encodes and decodes one in this many local shard messages, to test the codec. 0 disables it.
+    /// It does not affect results.
     pub shard_msg_encode_every: u32,
-    /// For the simulator: each far mail is noted when it leaves and when it arrives.
+    /// Simulator setting: emits an observation whenever a remote shard message is sent or received.
     pub trace_shard_msgs: bool,
-    /// Entries a slot keeps in its log behind the applied one.
+    /// The number of applied entries that a slot retains in its log.
     pub slot_log_suffix: u64,
-    /// Entries it keeps for members that lack them, beyond those.
+    /// The maximum number of entries that a slot retains for lagging members. A member that lags further needs a
+    /// snapshot.
     pub slot_log_max: u64,
-    /// Bytes of data waiting for a peer from which on it gets no more; results do not depend on it.
+    /// The bytes of log data queued for a peer at which replication to that peer pauses. It does not affect results.
     pub link_pause_bytes: usize,
-    /// When settled channels are compared with those of other members (`limits::ANTI_ENTROPY_INTERVAL`).
+    /// The interval between anti-entropy scans, which compare quiesced channels with the other members of a slot.
+    /// Defaults to `limits::ANTI_ENTROPY_INTERVAL`.
     pub anti_entropy_interval: Duration,
-    /// The same after something is new (`limits::AUDIT_SOON`).
+    /// The delay before an anti-entropy scan after a leader change or a peer's reconnection. Defaults to
+    /// `limits::ANTI_ENTROPY_INITIAL_DELAY`.
     pub anti_entropy_delay: Duration,
     /// Timeouts that tests may shorten.
     pub timeouts: ShardTimeouts,
-    /// For so long at least the rows of a deleted message stay, so that a resend finds it. None: they stay for good.
+    /// The minimum time for which the rows of a deleted message are retained, so that a resend is recognized as a
+    /// duplicate. `None` disables pruning.
     pub prune_delay: Option<Duration>,
-    /// Bytes waiting to be written from which on a connection is lagging, and beyond which it is closed (`limits::OUTBOUND_LAGGING_BYTES`,
-    /// `limits::OUTBOUND_BYTES_MAX`).
+    /// The size of a connection's output buffer, in bytes, at which the connection counts as lagging. Defaults to
+    /// `limits::OUTBOUND_LAGGING_BYTES`.
     pub outbound_lagging: usize,
+    /// The size of a connection's output buffer, in bytes, above which the connection is closed. Defaults to
+    /// `limits::OUTBOUND_BYTES_MAX`.
     pub outbound_max: usize,
-    /// Messages that a connection may miss whose client does not read (`limits::MISSED_MAX`).
+    /// The maximum number of messages that a lagging connection may miss while its client does not read. Defaults to
+    /// `limits::MISSED_MESSAGES_MAX`.
     pub missed_max: usize,
-    /// Conversations of one answer (`limits::CONVERSATIONS_MAX`).
+    /// The maximum number of conversations in one response. Defaults to `limits::CONVERSATIONS_MAX`.
     pub conversations_max: u32,
-    /// How much is done at once where more may follow; results do not depend on it.
+    /// The page sizes of paged operations. They do not affect results.
     pub page_sizes: PageSizes,
-    /// Who is told and asked, until `Input::Hooks` says otherwise.
+    /// The initial hook configuration. `Input::Hooks` replaces it.
     pub hooks: HookConfig,
-    /// Changes the seeds of hash tables and nothing else; results do not depend on it.
+    /// A salt for the seeds of hash tables. It does not affect results.
     #[serde(skip)]
     pub hash_salt: u64,
-    /// The planted bug of this run.
+    /// The mutant (deliberate bug) that is active in this run, if any.
     #[cfg(feature = "mutants")]
     #[serde(skip)]
     pub mutant: Option<Mutant>,
@@ -141,33 +157,36 @@ impl Default for ShardConfig {
 }
 
 impl ShardConfig {
-    /// Whether this shard has a replica of the slot.
+    /// Returns whether this shard has a replica of the slot.
     #[must_use]
     pub fn hosts(&self, slot: SlotId) -> bool {
         let on_all_nodes = self.is_standalone() || self.cluster_slot() == Some(slot);
         shard_of(slot, self.shards) == self.shard && (on_all_nodes || self.ring(slot).any(|r| r.node == self.node))
     }
 
-    /// The slot of the cluster's state. It comes after the `slots` that keys hash to, and has no route, user or channel.
+    /// Returns the cluster slot, which replicates the cluster state, or `None` if there is no such slot.
+    ///
+    /// Its id follows the ids of the slots that keys hash to. It has no route, users or channels.
     #[must_use]
     pub fn cluster_slot(&self) -> Option<SlotId> {
         self.state.as_ref().map(|_| SlotId(self.slots))
     }
 
-    /// Who has a replica of a slot and no vote.
+    /// Returns the non-voting replicas of a slot. Only the cluster slot has any.
     #[must_use]
     pub fn learners(&self, slot: SlotId) -> Vec<Replica> {
         let is_learner = |r: &Replica| self.cluster_slot() == Some(slot) && !self.ring(slot).any(|voter| voter == *r);
         self.replicas.iter().copied().filter(is_learner).collect()
     }
 
-    /// Nobody else may lead its slots: what this process has not applied yet, nobody has.
+    /// Returns whether this is the only node. If so, no other node can lead a slot or apply an entry before this node
+    /// does.
     #[must_use]
     pub fn is_standalone(&self) -> bool {
         self.replicas.len() <= 1
     }
 
-    /// Who votes in a slot and in its channels, by id. `store` is that of this node.
+    /// Returns the voters of a slot and of its channels, sorted by node id. `store` is the store id of this node.
     #[must_use]
     pub fn voters(&self, slot: SlotId, store: StoreId) -> Vec<Replica> {
         if self.replicas.is_empty() {
@@ -178,13 +197,16 @@ impl ShardConfig {
         voters
     }
 
-    /// Who leads the slot when all is well. None: there is no cluster.
+    /// Returns the replica that leads the slot in a healthy cluster, or `None` if `replicas` is empty.
     #[must_use]
     pub fn preferred_leader(&self, slot: SlotId) -> Option<Replica> {
         self.ring(slot).next()
     }
 
-    /// Slot s lies on nodes s, s + 1 and s + 2, counted by id and modulo their number. In the cluster's slot the first 1, 3 or 5 vote.
+    /// Returns the voters of a slot, starting with the preferred leader.
+    ///
+    /// With the nodes sorted by id, slot `s` is placed on nodes `s`, `s + 1` and `s + 2`, modulo the number of nodes.
+    /// The voters of the cluster slot are the first 1, 3 or 5 nodes.
     fn ring(&self, slot: SlotId) -> impl Iterator<Item = Replica> {
         let mut nodes = self.replicas.clone();
         nodes.sort_unstable_by_key(|r| r.node);
@@ -224,48 +246,57 @@ impl Default for ShardTimeouts {
     }
 }
 
-/// What the shell knows of the data directory. Everything else is read by the shard itself, with `Load`s.
+/// Information about the data directory that the runtime passes to a new shard. The shard loads all other stored state
+/// itself.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct BootInfo {
+    /// The unique id of the data directory.
     pub store: StoreId,
-    /// Raised and synced by the shell before the shard is made (cluster-and-raft P8).
+    /// The incarnation of this process. The runtime increments and syncs it before it creates the shard
+    /// (cluster-and-raft P8).
     pub incarnation: Incarnation,
 }
 
-/// Why `poll_timeout` names an instant.
+/// The kind of timer behind the deadline that `poll_timeout` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TimerKind {
-    /// The run queue is not empty.
+    /// The run queue is not empty, so the deadline is now.
     Run,
+    /// A timer of connections, forwarded SENDs or presence.
     Conn,
+    /// The resend timer for unacknowledged RECVs.
     Retry,
+    /// A timer of channels, such as for pending pushes or pruning.
     Channel,
+    /// A timer of slots, such as for leases or leadership transfers.
     Slot,
-    /// Frames that wait for credit, or credit that is owed.
+    /// A timer of the links to other nodes: frames are waiting for credit, or credit must be returned.
     Link,
+    /// A timer of API calls, leader requests or hook calls.
     Call,
+    /// A timer of the graceful shutdown.
     Shutdown,
 }
 
-/// What the operator may change while a shard runs. [`ShardConfig`] has the first values.
+/// The limits that the operator can change while a shard runs. [`ShardConfig`] has the initial values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardLimits {
-    /// See [`ShardConfig::address_limits`].
+    /// The new value of [`ShardConfig::address_limits`].
     pub address: AddressLimits,
-    /// See [`ShardConfig::user_limits`].
+    /// The new value of [`ShardConfig::user_limits`].
     pub user: UserLimits,
-    /// See [`ShardConfig::output_buffer_max`].
+    /// The new value of [`ShardConfig::output_buffer_max`].
     pub output_buffer_max: usize,
 }
 
-/// Limits for one IPv4 address, or one /64 of IPv6, at one shard. 0: no limit.
+/// The connection limits for one IPv4 address or one IPv6 /64 prefix on one shard. 0 disables a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressLimits {
-    /// Connections that it may open per second, in the long run.
+    /// The sustained rate of new connections, per second.
     pub connects_per_second: u32,
-    /// Connections that it may open at once after a pause.
+    /// The number of connections that may be opened at once after an idle period.
     pub connect_burst: u32,
-    /// Connections of it that have not logged in. Beyond it the one that has waited longest goes.
+    /// The maximum number of unauthenticated connections. Above it, the oldest one is closed.
     pub unauthenticated: u32,
 }
 
@@ -280,7 +311,7 @@ impl Default for AddressLimits {
 }
 
 impl AddressLimits {
-    /// The part of one of `shards` shards: connections spread over all of them.
+    /// Returns one shard's share of these limits, rounded up. Connections are spread over all `shards` shards.
     #[must_use]
     pub fn per_shard(self, shards: u8) -> Self {
         let divide = |limit: u32| limit.div_ceil(u32::from(shards.max(1)));
@@ -292,16 +323,16 @@ impl AddressLimits {
     }
 }
 
-/// Rates of one user, all their connections together, in the long run. 0: no limit.
+/// The sustained rate limits of one user, summed over the user's connections. 0 disables a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserLimits {
-    /// Messages a second.
+    /// The maximum messages per second.
     pub messages: u32,
-    /// Bytes of their payloads a second.
+    /// The maximum payload bytes per second.
     pub bytes: u64,
-    /// Channels a second to which they write the first message.
+    /// The maximum number of channels per second in which the user sends the first message.
     pub new_chats: u32,
-    /// So many seconds' worth of each may be used at once after a pause.
+    /// The burst size in seconds: after an idle period, this many seconds' worth of each rate may be used at once.
     pub burst: u32,
 }
 

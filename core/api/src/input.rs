@@ -1,4 +1,4 @@
-//! Everything that can enter a shard. All values are owned, so a run can be recorded and replayed.
+//! The inputs of a shard. All values are owned, so that a run can be recorded and replayed.
 
 use crate::api::ApiRequest;
 use crate::api::hooks::HookResult;
@@ -13,110 +13,150 @@ use wukong_base::error::StoreFault;
 use wukong_base::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
 use wukong_store::QueryResult;
 
-/// How the bytes of a connection travel.
+/// The transport protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Transport {
+    /// A plain byte stream.
     Tcp,
-    /// The shell frames; each `ConnReceived` carries the payload of one data message (or a part of it).
+    /// WebSocket. The runtime handles the framing: each [`Input::ConnReceived`] carries all or part of the payload of
+    /// one data message.
     WebSocket,
 }
 
-/// How a socket ended.
+/// The reason why a socket was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloseCause {
-    /// The peer closed, or the connection broke.
+    /// The peer closed the connection, or the connection broke.
     Peer,
-    /// The core asked for it.
+    /// The shard requested the close.
     Requested,
-    /// The peer broke the transport's own protocol (WebSocket).
+    /// The peer violated the transport protocol (WebSocket).
     Transport,
 }
 
-/// An input of the shard (decisions A2).
+/// An event that the runtime passes to a shard (decisions A2).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
+    /// A client connected.
     ConnOpened {
+        /// The id that the runtime assigned to the connection.
         conn: ConnId,
+        /// The protocol that the client connected with.
         transport: Transport,
+        /// The client's address.
         peer: SocketAddr,
     },
+    /// Data arrived from a client.
     ConnReceived {
+        /// The connection that received the data.
         conn: ConnId,
+        /// The data, which may end in the middle of a frame.
         bytes: Bytes,
     },
-    /// Write credit: `bytes` of what was written left for the kernel.
+    /// The runtime passed buffered output to the kernel. This returns write credit to the connection.
     ConnDrained {
+        /// The connection whose output was written.
         conn: ConnId,
+        /// The number of bytes written.
         bytes: u32,
     },
+    /// A client's socket was closed.
     ConnClosed {
+        /// The closed connection.
         conn: ConnId,
+        /// The reason for the close.
         cause: CloseCause,
     },
+    /// A storage operation completed.
     Completed {
+        /// The id from the `Output::Start` that started the operation.
         op: OpId,
+        /// The result of the operation.
         completion: Completion,
     },
+    /// An API request arrived.
     Call {
+        /// The id that the `Output::ApiResponse` will carry.
         call: CallId,
+        /// The request to execute.
         request: ApiRequest,
     },
-    /// A link to a process of the cluster is open; what was sent on an older one may be lost.
+    /// A link to another node opened. Frames that were sent on an earlier link may have been lost.
     PeerUp {
+        /// The process at the other end of the link.
         peer: PeerProcess,
     },
-    /// The link to that process is closed.
+    /// The link to another node closed.
     PeerDown {
+        /// The node at the other end of the link.
         node: NodeId,
+        /// The incarnation of that node's process.
         incarnation: Incarnation,
+        /// The way in which the link ended.
         end: LinkEnd,
     },
-    /// A frame for this shard, from the process that the link was opened to.
+    /// A frame for this shard arrived from another node.
     PeerFrame {
+        /// The node at the other end of the link.
         node: NodeId,
+        /// The incarnation of the process that the link was opened to.
         incarnation: Incarnation,
+        /// The encoded frame.
         frame: Bytes,
     },
-    /// Space on the disk has become low, or is there again. While it is low nothing new is taken: SENDs get SystemError, calls that
-    /// write `StoreFault::Full`. What was taken before, and what the shard keeps for itself, is written all the same.
+    /// Disk space became low, or is available again.
+    ///
+    /// While space is low, the shard accepts no new writes: SENDs fail with `SystemError`, and API writes fail with
+    /// `StoreFault::Full`. Writes that were already accepted, and the shard's internal state, are still persisted.
     DiskSpace {
+        /// Whether disk space is low from now on.
         low: bool,
     },
-    /// `poll_timeout` has passed. An early one does nothing.
+    /// The deadline from `poll_timeout` has passed. Sending this input early has no effect.
     Deadline,
-    /// Graceful stop: finish what is owed, close connections, accept nothing new.
+    /// Starts a graceful shutdown: the shard finishes pending work, closes its connections and accepts no new work.
     Shutdown,
-    /// How a call to the outside ended. One that comes late, or twice, does nothing.
+    /// A hook call completed. A late or duplicate completion is ignored.
     HookCompleted {
+        /// The id from the `Output::Hook` that started the call.
         id: HookId,
+        /// The result of the call.
         result: HookResult,
     },
-    /// Who is told and asked from now on.
+    /// Replaces the hook configuration.
     Hooks(Box<HookConfig>),
-    /// The limits from now on. Where rates change, what was owed at the old ones is forgiven: one that was far too low ends at once.
+    /// Replaces the limits. If the user rates change, the rate limiters are reset, so throttling from a rate that was
+    /// far too low ends immediately.
     Limits(ShardLimits),
-    /// Not written to recordings: the sender's replay gives it again. Last, because the numbers of variants
-    /// behind a skipped one differ between what serde writes and what it reads.
+    /// A message from another shard of this node.
+    ///
+    /// It is not recorded, because replaying the sender produces it again. It must remain the last variant: serde
+    /// numbers the variants after a skipped one differently when it serializes and when it deserializes.
     #[serde(skip)]
     ShardMsg {
+        /// The sending shard.
         from: ShardId,
+        /// The message.
         msg: ShardMsg,
     },
 }
 
 impl Input {
-    /// New work waits while `wants_input()` is false; completions, credits, mail and deadlines never do.
+    /// Returns whether this input must wait while `wants_input()` is `false`. Completions, credits, shard messages and
+    /// deadlines never wait.
     #[must_use]
     pub const fn is_new_work(&self) -> bool {
         matches!(self, Self::ConnReceived { .. } | Self::Call { .. } | Self::ConnOpened { .. })
     }
 }
 
-/// Answer to an effect; each effect completes exactly once.
+/// The result of an [`Effect`](crate::Effect). Each effect completes exactly once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Completion {
-    /// The batch, and everything this shard persisted before it, is durable (class `Sync`),
-    /// or became durable with a later sync (class `Lazy`).
+    /// The result of a write. `Ok` means that the batch and all earlier batches of this shard are durable.
+    ///
+    /// A `Sync` batch is synced immediately. A `Lazy` batch becomes durable with a later sync.
     Persisted(Result<(), StoreFault>),
+    /// The result of a read, with one entry per query, in query order.
     Loaded(Result<Vec<QueryResult>, StoreFault>),
 }

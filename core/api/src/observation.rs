@@ -1,4 +1,4 @@
-//! Observations for logs and metrics. Dropping one changes no behaviour.
+//! Events that a shard reports for logs and metrics. Dropping an observation does not change the server's behavior.
 
 use crate::link::shard_msg::ShardLinkFault;
 use wukong_base::error::{CloseReason, LoginError, StoreFault};
@@ -6,100 +6,141 @@ use wukong_base::ids::{ConnId, Feed, Receiver, ShardAddr, SlotId};
 use wukong_proto::{Text, Violation};
 use wukong_store::hooks::DeadLetterCause;
 
-/// Something worth telling an operator.
+/// An event that may be of interest to an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observation {
-    /// Hydration ended: slots lead and calls are served.
+    /// Startup recovery finished: the slots have leaders, and the shard serves API calls.
     Ready,
-    /// At once, also when the answer waits.
+    /// A login was rejected. This is reported immediately, even if the CONNACK is delayed.
     ConnectRefused {
+        /// The connection that tried to log in.
         conn: ConnId,
+        /// The uid from the CONNECT frame.
         uid: Text,
+        /// The reason for the rejection.
         fault: LoginError,
     },
-    /// A connection begins with what is no login; it is closed. `what` it said, for a log.
+    /// A connection started with something other than a login, and is closed.
     InvalidHandshake {
+        /// The offending connection.
         conn: ConnId,
+        /// A description of the received data, for the log.
         description: &'static str,
     },
+    /// A login succeeded.
     Connected {
+        /// The authenticated connection.
         conn: ConnId,
+        /// The user who logged in.
         uid: Text,
     },
+    /// A client violated the protocol.
     ProtocolViolation {
+        /// The offending connection.
         conn: ConnId,
+        /// The rule that the client violated.
         violation: Violation,
     },
+    /// A connection was closed.
     Closed {
+        /// The closed connection.
         conn: ConnId,
+        /// The reason for the close.
         reason: CloseReason,
     },
+    /// A read from the store failed or returned a corrupt row. The shard keeps running.
     StoreFailed {
+        /// The storage error.
         fault: StoreFault,
     },
-    /// The shard ends: a write failed, and what it promised can no longer be kept.
+    /// The shard halted because a write failed, so it can no longer guarantee durability.
     Halted {
+        /// The error of the failed write.
         fault: StoreFault,
     },
-    /// A replica noticed what must not happen: an operator has to look at the disks of the slot's members.
+    /// A replica detected a broken Raft invariant. An operator must check the disks of the slot's members.
     RaftAlarm {
+        /// The affected slot.
         slot: SlotId,
+        /// The kind of violation.
         alarm: wukong_raft::group::Alarm,
     },
-    /// A peer sent what cannot be read; its link is reset.
+    /// A peer sent a Raft frame that cannot be decoded. The link to the peer is reset.
     PeerFrameInvalid {
+        /// The peer that sent the frame.
         node: wukong_base::ids::NodeId,
+        /// The decoding error.
         error: crate::link::FrameError,
     },
-    /// These two only with `ShardConfig::trace_shard_msgs`.
-    /// The mail itself comes with it, encoded.
+    /// A shard message was sent to another node. The second field is the encoded message. Emitted only if
+    /// `ShardConfig::trace_shard_msgs` is set.
     ShardMsgSent(ShardMsgTrace, bytes::Bytes),
+    /// A shard message arrived from another node. Emitted only if `ShardConfig::trace_shard_msgs` is set.
     ShardMsgReceived(ShardMsgTrace),
-    /// Mail to or from a peer cannot go on: the link is reset.
+    /// The exchange of shard messages with a peer failed. The link to the peer is reset.
     ShardLinkFailed {
+        /// The peer at the other end of the link.
         node: wukong_base::ids::NodeId,
+        /// The reason for the failure.
         fault: ShardLinkFault,
     },
-    /// A slot took a snapshot of its leader; this is what it has applied now.
+    /// A slot installed a snapshot from its leader.
     SlotRestored {
+        /// The restored slot.
         slot: SlotId,
+        /// The slot's applied index after the installation.
         applied: u64,
-        /// The process before this one had begun with it.
+        /// Whether the previous process started the installation, and this process finished it at startup.
         at_boot: bool,
     },
-    /// What a channel needs cannot be read: it refuses everything until it is read again, on demand.
+    /// A channel's data cannot be read. The channel rejects all requests until a later request reloads it successfully.
     ChannelStopped {
+        /// The stopped channel.
         channel: wukong_base::ids::ChannelKey,
+        /// The storage error.
         fault: StoreFault,
     },
-    /// Calls of a feed begin to fail, and why; or, with an empty text, to succeed again.
+    /// The calls of a feed started to fail, or succeed again.
     FeedHealthChanged {
+        /// The affected feed.
         feed: Feed,
+        /// The error, or empty if the feed has recovered.
         error: Text,
     },
-    /// The same of somebody who is asked.
+    /// The calls to an interceptor started to fail, or succeed again.
     InterceptorHealthChanged {
+        /// The affected interceptor.
         receiver: Receiver,
+        /// The error, or empty if the interceptor has recovered.
         error: Text,
     },
-    /// So many items became a dead letter.
+    /// Hook items were moved to a dead letter.
     DeadLetter {
+        /// The feed that could not deliver the items.
         feed: Feed,
+        /// The reason why delivery was abandoned.
         cause: DeadLetterCause,
+        /// The number of items in the dead letter.
         items: u64,
     },
+    /// A slot's replica on this shard stopped because of an unrecoverable error, such as a corrupt row.
     SlotStopped {
+        /// The stopped slot.
         slot: SlotId,
+        /// A description of the error, for the log.
         reason: &'static str,
     },
 }
 
-/// A mail between nodes, as one end saw it.
+/// Identifies a shard message between two nodes, as the sender or the receiver saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardMsgTrace {
+    /// The sending shard.
     pub from: ShardAddr,
+    /// The receiving shard.
     pub to: ShardAddr,
-    /// The link that this end has to the other node.
+    /// The id of the link that the observing shard has to the other node.
     pub link: u64,
+    /// The CRC-32 of the encoded message.
     pub checksum: u32,
 }

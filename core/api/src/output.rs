@@ -1,4 +1,5 @@
-//! Everything that can leave a shard. FIFO for one destination, no order across destinations.
+//! The outputs of a shard. Outputs for the same [`Destination`] are ordered (FIFO); different destinations are
+//! independent.
 
 use crate::api::ApiResponse;
 use crate::api::hooks::HookCall;
@@ -11,82 +12,121 @@ use wukong_base::error::CloseReason;
 use wukong_base::ids::{CallId, ConnId, HookId, Incarnation, LinkClass, NodeId, OpId, ShardId};
 use wukong_store::{Load, WriteBatch};
 
-/// Encoded frames of one connection, in order; each is one WebSocket message.
+/// Encoded frames for one connection, in order. Over WebSocket, each frame is sent as one message.
 pub type Frames = SmallVec<[Bytes; 2]>;
 
-/// When a persist is due.
+/// The urgency of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistClass {
-    /// Completes after it is synced.
+    /// The write triggers a sync and completes after it.
     Sync,
-    /// May wait for company for a short while; completes with the sync that covers it.
+    /// The write may wait briefly to share a sync with other writes. It completes with the sync that covers it.
     Lazy,
 }
 
-/// Work for the shell.
+/// A storage operation that the runtime executes for a shard.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    Persist { batch: WriteBatch, class: PersistClass },
+    /// Writes a batch atomically.
+    Persist {
+        /// The changes to write.
+        batch: WriteBatch,
+        /// The urgency of the sync.
+        class: PersistClass,
+    },
+    /// Reads from the store. The read sees all earlier writes of the shard.
     Load(Load),
 }
 
-/// An output of the shard (decisions A2).
+/// An action that a shard requests from the runtime (decisions A2).
 #[derive(Clone, Debug)]
 pub enum Output {
+    /// Writes frames to a client.
     Write {
+        /// The connection to write to.
         conn: ConnId,
+        /// The frames to write.
         frames: Frames,
     },
-    /// Write what was handed over before, then close; or close at once (`CloseReason::discards_output`).
+    /// Closes a connection after writing its buffered output, or immediately if `CloseReason::discards_output` is
+    /// `true`.
     Close {
+        /// The connection to close.
         conn: ConnId,
+        /// The reason for the close.
         reason: CloseReason,
     },
+    /// Sends a message to another shard of this node.
     ShardMsg {
+        /// The receiving shard.
         to: ShardId,
+        /// The message.
         msg: ShardMsg,
     },
+    /// Starts a storage operation. The runtime reports the result with `Input::Completed`.
     Start {
+        /// The id that the completion must carry.
         op: OpId,
+        /// The operation to execute.
         effect: Effect,
     },
+    /// Responds to an API request.
     ApiResponse {
+        /// The id from the request's `Input::Call`.
         call: CallId,
+        /// The response for the caller.
         response: ApiResponse,
     },
-    /// A frame for a shard of another node. May be lost; never told.
+    /// Sends a frame to a shard of another node. The frame may be lost without notice.
     PeerFrame {
+        /// The receiving node. The frame's header names the shard.
         to: NodeId,
+        /// The stream of the link that carries the frame.
         class: LinkClass,
+        /// The encoded frame.
         frame: Bytes,
     },
-    /// The link to this process is of no use: close it, and open another one.
+    /// Closes a broken link to another node and opens a new one.
     PeerReset {
+        /// The node at the other end of the link.
         to: NodeId,
+        /// The incarnation of that node's process.
         incarnation: Incarnation,
     },
-    /// A call to the outside, to be made once.
+    /// Makes a hook call once, without retries. The runtime reports the result with `Input::HookCompleted`.
     Hook {
+        /// The id that the completion must carry.
         id: HookId,
+        /// The call to make.
         call: Box<HookCall>,
     },
+    /// Reports an event for logs and metrics.
     Observation(Observation),
 }
 
-/// Outputs for one destination keep their order; destinations are independent.
+/// The target of an [`Output`]. Outputs for one destination keep their order; different destinations are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Destination {
+    /// A client connection.
     Conn(ConnId),
+    /// Another shard of this node.
     ShardMsg(ShardId),
+    /// The store, for writes.
     Persist,
+    /// The store, for reads.
     Load,
+    /// The callers of the API.
     ApiResponse,
+    /// One stream of the link to another node.
     Peer(NodeId, LinkClass),
+    /// Logs and metrics.
     Observation,
+    /// The hook receivers.
     Hook,
 }
 
 impl Output {
+    /// Returns the destination within which this output must keep its order.
     #[must_use]
     pub const fn destination(&self) -> Destination {
         match self {

@@ -1,26 +1,30 @@
-//! Who leads each slot, as far as this shard was told. A shard that begins or ceases to serve a slot tells all shards of all linked nodes,
-//! and tells a node that is linked anew of all that it serves. The table may be behind: whoever is asked in vain says so.
+//! A shard's routing table: the known leader of each slot.
+//!
+//! A shard that starts or stops serving a slot notifies all shards of all linked nodes. It also announces its slots to
+//! each newly linked node. The table may be stale; a shard that receives a request for a slot that it does not serve
+//! says so in its response.
 
 use crate::config::ShardConfig;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr, SlotId, shard_of};
 
-/// The newest epoch of a slot that is known, and the shard that serves it.
+/// The newest known epoch of a slot, and the shard that serves the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
+    /// The epoch in which `leader` leads the slot.
     pub epoch: Epoch,
-    /// [`ShardAddr::NONE`] when it has ceased to, or cannot be reached.
+    /// The leader shard, or [`ShardAddr::NONE`] if it is unknown, has resigned or is unreachable.
     pub leader: ShardAddr,
 }
 
-/// See the module.
+/// The routes of all slots, as one shard knows them.
 #[derive(Clone, Debug)]
 pub struct Routes {
     by_slot: Vec<Route>,
-    /// How often each has changed.
+    /// The number of changes to each slot's route (wrapping).
     versions: Vec<u32>,
-    /// Whether a route has changed since the machines were last told.
+    /// Whether a route has changed since the state machines were last notified.
     changed: bool,
 }
 
@@ -29,7 +33,7 @@ const fn bump_version(version: &mut u32) {
 }
 
 impl Routes {
-    /// A node that is alone knows all of them from the start, and they never change.
+    /// Creates the routing table. On a standalone node, all routes are known from the start and never change.
     #[must_use]
     pub fn new(config: &ShardConfig, local_addr: ShardAddr) -> Self {
         let local_leader = |slot| local_addr.with_shard(shard_of(SlotId(slot), config.shards));
@@ -41,22 +45,25 @@ impl Routes {
         Self { by_slot: (0..config.slots).map(route).collect(), versions, changed: false }
     }
 
+    /// Returns the route of a slot, or the default route if the slot is out of range.
     #[must_use]
     pub fn get(&self, slot: SlotId) -> Route {
         self.by_slot.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
-    /// Another one after each change of the slot's route, also if that comes back to what it was.
+    /// Returns a counter that changes with every change to the slot's route, even if the route returns to an earlier
+    /// value.
     #[must_use]
     pub fn version(&self, slot: SlotId) -> u32 {
         self.versions.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
+    /// Returns all routes, in slot order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotId, Route)> {
         (0..).map(SlotId).zip(self.by_slot.iter().copied())
     }
 
-    /// A shard serves the slot. News of an older epoch than the known one is none.
+    /// Records the new leader of a slot. A route with an older epoch than the known one is ignored.
     pub fn update(&mut self, slot: SlotId, new: Route) {
         if let Some(route) = self.by_slot.get_mut(usize::from(slot.0)).filter(|r| r.epoch <= new.epoch && **r != new) {
             *route = new;
@@ -65,7 +72,7 @@ impl Routes {
         }
     }
 
-    /// Those of which this holds are not served by their leader any more.
+    /// Clears the leader of each route for which `predicate` returns `true`. The route keeps its epoch.
     pub fn clear_leaders_if(&mut self, predicate: impl Fn(SlotId, ShardAddr) -> bool) {
         for (slot, route) in (0..).map(SlotId).zip(&mut self.by_slot) {
             if route.leader != ShardAddr::NONE && predicate(slot, route.leader) {
@@ -76,12 +83,13 @@ impl Routes {
         }
     }
 
+    /// Returns whether any route has changed since the last call to [`Self::clear_changed`].
     #[must_use]
     pub const fn has_changed(&self) -> bool {
         self.changed
     }
 
-    /// The machines are told now.
+    /// Records that the state machines have been notified of all route changes.
     pub const fn clear_changed(&mut self) {
         self.changed = false;
     }

@@ -1,5 +1,5 @@
-//! The traits through which the runtime drives a shard: [`Machine`], which `wukong_core::Shard` implements, and
-//! [`Store`], which carries out its storage effects.
+//! The traits through which the runtime drives a shard: [`StateMachine`], which `wukong_core::Shard` implements, and
+//! [`Store`], which executes the shard's storage effects.
 
 use crate::histograms::Histograms;
 use crate::ids::{ConnId, OpId};
@@ -12,71 +12,86 @@ use crate::time::{Instant, Now};
 use crate::timeline::TimelineSnapshot;
 use alloc::vec::Vec;
 
-/// A pure machine: the face of a shard as far as the reactor uses it.
+/// The sans-IO interface of a shard, as the reactor uses it.
 pub trait StateMachine: Send + 'static {
+    /// Processes one input at the time `now`. The caller then drains [`Self::poll_output`].
     fn handle(&mut self, now: Now, input: Input);
+    /// Returns the next output, or `None` if there is none.
     fn poll_output(&mut self) -> Option<Output>;
-    /// When to hand in `Input::Deadline` at the latest.
+    /// Returns the latest time at which the caller must pass [`Input::Deadline`], or `None` if no timer is set.
     fn poll_timeout(&self) -> Option<Instant>;
-    /// False: no new work.
+    /// Returns whether the shard accepts new work (see [`Input::is_new_work`]).
     fn wants_input(&self) -> bool;
-    /// Bytes of this connection to hand in at once; 0: they stay in its socket for now. Less than `usize::MAX`: it has not logged in.
+    /// Returns the maximum number of bytes of this connection to pass in one input.
+    ///
+    /// 0 means that the data must stay in the socket for now. Any other value below `usize::MAX` means that the
+    /// connection is not authenticated.
     fn read_capacity(&self, conn: ConnId) -> usize;
-    /// False: this connection's bytes stay in its socket for now.
+    /// Returns whether to read from this connection. If `false`, the data must stay in the socket for now.
     fn wants_bytes(&self, conn: ConnId) -> bool {
         self.read_capacity(conn) > 0
     }
-    /// The connection that has waited longest for its login.
+    /// Returns the unauthenticated connection that has waited longest, if there is one.
     fn oldest_unauthenticated(&self) -> Option<ConnId> {
         None
     }
+    /// Returns whether the shard is ready, has stopped, or does not match its cluster.
     fn state(&self) -> LifecycleState;
+    /// Returns the current values of the shard's metrics.
     fn metrics(&self) -> MetricsSnapshot;
-    /// Its trail from this position on, if it keeps one.
+    /// Returns the timeline steps from the given position on, or `None` if the shard keeps no timeline.
     fn timeline(&self, _from: u64) -> Option<TimelineSnapshot> {
         None
     }
-    /// The leaders that it knows, by slot.
+    /// Returns the known leader of each slot, indexed by slot.
     fn routes(&self) -> Vec<Route> {
         Vec::new()
     }
-    /// How the slots do that it leads.
+    /// Returns the status of each slot that this shard leads.
     fn slot_reports(&self) -> Vec<SlotReport> {
         Vec::new()
     }
-    /// The cluster's slot, if it has that.
+    /// Returns the status of the cluster slot, or `None` if this shard does not host it.
     fn cluster(&self) -> Option<ClusterReport> {
         None
     }
-    /// What it knows of an authenticated connection.
+    /// Returns the statistics of a connection, or `None` if the connection is unknown or not authenticated.
     fn connection(&self, _: ConnId) -> Option<ConnStats> {
         None
     }
 }
 
-/// What the world outside waits for.
+/// The lifecycle flags of a shard, which the runtime waits for during startup and shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LifecycleState {
+    /// Whether the shard serves requests. It is `false` during startup and while the node is partitioned from a
+    /// majority.
     pub ready: bool,
+    /// Whether a graceful shutdown has finished.
     pub stopped: bool,
-    /// The node differs from the stored state of its cluster.
+    /// Whether this node's configuration conflicts with the stored cluster state.
     pub cluster_mismatch: bool,
 }
 
-/// What metrics show of a machine.
+/// The metrics of a shard at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSnapshot {
-    /// Monotonic, by stable name.
+    /// Monotonic counters, as (stable name, value).
     pub counters: Vec<(&'static str, u64)>,
+    /// Gauges, as (stable name, value).
     pub gauges: Vec<(&'static str, u64)>,
-    /// Counters of its circuits to other nodes; none before the first frame.
+    /// The counters of the Raft links to other nodes, as (stable name, value). Empty before the first frame.
     pub links: Vec<(&'static str, u64)>,
+    /// The shard's histograms.
     pub histograms: Histograms,
 }
 
-/// Where a shard's effects go. Completions that are not returned at once come through the shard's inbox.
+/// Executes the storage effects of a shard. A completion that is not returned immediately arrives through the shard's
+/// inbox.
 pub trait Store: Send + 'static {
+    /// Starts writing a batch. The completion carries the id `op`.
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass);
-    /// Sees every persist that was started before it.
+    /// Starts a read, which sees every write that was started before it. Returns the completion if it is available
+    /// immediately.
     fn load(&mut self, op: OpId, load: Load) -> Option<Completion>;
 }

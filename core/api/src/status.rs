@@ -8,56 +8,77 @@ use wukong_proto::Text;
 use wukong_store::bootstrap::ClusterJoinError;
 use wukong_store::cluster::ClusterState;
 
-/// Counted since the connection was accepted. In is from the client; bytes of messages are those of their payloads.
+/// The traffic of one connection since it was accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
+    /// Packets received from the client.
     pub in_packets: u64,
+    /// Bytes received from the client.
     pub in_packet_bytes: u64,
+    /// Messages received from the client.
     pub in_msgs: u64,
+    /// Payload bytes of the messages received from the client.
     pub in_msg_bytes: u64,
+    /// Packets sent to the client.
     pub out_packets: u64,
+    /// Bytes sent to the client.
     pub out_packet_bytes: u64,
+    /// Messages sent to the client.
     pub out_msgs: u64,
+    /// Payload bytes of the messages sent to the client.
     pub out_msg_bytes: u64,
 }
 
-/// An authenticated connection, at this moment.
+/// A snapshot of one authenticated connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnStats {
+    /// The user who is logged in.
     pub uid: Text,
+    /// The device id from the CONNECT frame.
     pub device_id: Text,
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
-    /// Protocol version as negotiated.
+    /// The negotiated protocol version.
     pub version: u8,
+    /// The time at which the connection was accepted.
     pub opened: Instant,
+    /// The time of the client's last activity.
     pub last_active: Instant,
-    /// Bytes that have not left for the kernel.
+    /// Bytes of output that have not been passed to the kernel yet.
     pub pending_bytes: usize,
+    /// The connection's traffic counters.
     pub traffic: Traffic,
 }
 
 /// The status of a slot, as its leader reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotReport {
+    /// The slot that the report describes.
     pub slot: SlotId,
+    /// The node that leads the slot.
     pub leader: NodeId,
+    /// The leader's epoch.
     pub epoch: Epoch,
-    /// Index of the last committed entry of the slot's own log.
+    /// The index of the last committed entry in the slot's own log.
     pub committed: u64,
+    /// The voting members of the slot.
     pub voters: Vec<NodeId>,
-    /// Voters that could not take the slot over: they are silent, or lack much of that log.
+    /// The voters that could not take over the leadership, because they are unresponsive or lag far behind the slot's
+    /// log.
     pub behind: Vec<NodeId>,
-    /// To whom it is being handed.
+    /// The target of a leadership transfer in progress, if any.
     pub moving_to: Option<NodeId>,
 }
 
-/// What a node knows of the cluster's slot.
+/// The status of the cluster slot, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterReport {
+    /// The leader of the cluster slot, or `None` if it is unknown.
     pub leader: Option<NodeId>,
+    /// The voting members of the cluster slot.
     pub voters: Vec<NodeId>,
-    /// As it is applied here.
+    /// The cluster state that this node has applied, or `None` if it has applied none yet.
     pub stored: Option<ClusterState>,
-    /// Why the process has to end.
+    /// The reason why this node cannot be part of the cluster. If set, the process must exit.
     pub join_error: Option<ClusterJoinError>,
 }

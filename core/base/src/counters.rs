@@ -1,6 +1,9 @@
-//! Counts of what a shard did, each with a stable name.
+//! Per-shard event counters.
+//!
+//! The runtime exports each field of [`Counters`] as the Prometheus counter `wukongim_<field>_total`, so the field
+//! names are public and must stay stable.
 
-/// Declares a struct of `u64` counters, with an `iter` method that yields the name and value of each.
+/// Declares a struct of `u64` counters, with an `iter` method that yields the name and value of each counter.
 #[macro_export]
 macro_rules! counters {
     ($(#[$struct_doc:meta])* $counters:ident: $($(#[$doc:meta])* $name:ident,)*) => {
@@ -9,7 +12,7 @@ macro_rules! counters {
         pub struct $counters { $($(#[$doc])* pub $name: u64,)* }
 
         impl $counters {
-            /// Names and values, in declaration order.
+            /// Returns the name and value of each counter, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
@@ -18,148 +21,210 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Monotonic counts since the shard started.
+    /// Monotonic event counts of one shard since it started.
     Counters:
+    /// Inputs handled by the shard, such as socket reads, timers, storage completions and shard messages.
     inputs,
+    /// Client connections opened.
     connections_opened,
+    /// Client connections closed, for any reason.
     connections_closed,
+    /// CONNECT frames accepted (successful logins).
     connects_accepted,
+    /// CONNECT frames rejected (failed logins).
     connects_refused,
-    /// CONNECTs that went to another node; that went to a second leader.
+    /// CONNECT frames forwarded to a slot leader on another node.
     connects_forwarded,
+    /// CONNECT frames sent again to a new slot leader.
     connects_retried,
-    /// Roll calls that were made; registries that were rebuilt from them, those without some linked shard, and their connections.
+    /// Presence resyncs started, in which a shard reports its connections to a slot leader.
     presence_resyncs,
+    /// Presence registries rebuilt by a new slot leader.
     registries_rebuilt,
+    /// Presence resyncs that timed out before every linked shard had reported its connections.
     presence_resyncs_timed_out,
+    /// Connections registered again during a presence resync.
     connections_reregistered,
-    /// Connections that were closed because a registry had gone on without them; because no leader or majority was reached.
+    /// Connections closed because an earlier presence registry was rebuilt without them.
     connections_missed_by_registry,
+    /// Connections closed because their node could not reach a quorum or the leader of the user's slot.
     connections_partitioned,
-    /// Connections closed for want of a place: the shard has enough; their address opened too many in too short a time; too many of it
-    /// have not logged in. Where some have not logged in, the one of them that has waited longest goes.
+    /// Connections closed because the shard reached its limit of total or unauthenticated connections.
     connections_too_many,
+    /// Connections closed because their IP address exceeded the connection rate limit.
     connections_over_address_rate,
+    /// Unauthenticated connections closed because their IP address had too many of them.
     connections_over_address_unauthenticated,
-    /// Wrong logins whose answer waited; connections that were closed because they sent too much before their login.
+    /// Failed logins whose response was delayed because their IP address had too many failures.
     logins_delayed,
+    /// Connections closed because they sent too many bytes before logging in.
     logins_too_large,
+    /// SEND frames received from clients.
     sends,
-    /// How often a connection had to ask for its user's send ban again.
+    /// Requests to the user's slot leader to refresh a connection's cached send ban.
     send_ban_lookups,
-    /// Messages of clients and calls that set out for their channels; further attempts; attempts that went to another node, which are
-    /// never more than those two together.
+    /// Messages from clients and API calls routed to their channel, excluding retries.
     sends_routed,
+    /// Attempts to route a message to its channel after the first attempt.
     sends_retried,
+    /// Routing attempts, including retries, that went to another node.
     sends_forwarded,
-    /// Attempts that came back because the channel was not served there; because one before them was not taken.
+    /// Routing attempts rejected because the target shard no longer served the channel.
     sends_moved,
+    /// Routing attempts rejected because an earlier message of the same sender had not been accepted.
     sends_after_gap,
-    /// SENDs whose outcome stayed unknown; that were refused because too much was kept for their slot.
+    /// Routed messages whose outcome remained unknown.
     sends_outcome_unknown,
+    /// Messages rejected because the target slot had too many buffered messages or no credit.
     forwards_refused,
+    /// SENDACK frames that reported success.
     sendacks_success,
+    /// SENDACK frames that reported an error.
     sendacks_refused,
-    /// Owed acks that the owner's deadline answered.
+    /// SEND frames that got an error SENDACK because they timed out.
     sendacks_timed_out,
+    /// Resent messages recognized as duplicates by their client_msg_no.
     dedup_hits,
+    /// Deduplication keys looked up in storage after a cache miss.
     dedup_loads,
+    /// RECV frames sent to clients, including retries.
     recvs,
+    /// RECV frames sent again because the client did not acknowledge them.
     recv_retries,
-    /// Events of messages that were written to connections; and those that nobody was told of, because too much waited.
+    /// Message events (EVENT frames) sent to clients.
     events_sent,
+    /// Message events dropped without being pushed, because their channel was overloaded or not led here.
     events_dropped,
+    /// RECVACK frames received from clients.
     recvacks,
-    /// In a cluster. Pushes to other nodes; those that some slot could not be sent at once; that a slot was to be sent once more; that
-    /// were read from the log; that were not stored and may be lost to somebody; that this shard did not accept, since a slot had moved.
+    /// Pushes sent to another node (cluster only).
     pushes_remote,
+    /// Pushes that could not be sent to every recipient slot immediately (cluster only).
     pushes_deferred,
+    /// Pushes scheduled to be sent to a slot again (cluster only).
     pushes_retried,
+    /// Reads of the channel log to reload a pending push (cluster only).
     pushes_from_log,
+    /// Pushes of transient messages that were abandoned, so some recipients may have missed them (cluster only).
     pushes_abandoned,
+    /// Pushes that this shard did not accept because slot leadership had moved (cluster only).
     pushes_refused,
+    /// PING frames received from clients.
     pings,
+    /// Write batches submitted to storage.
     persists,
+    /// Bytes in the write batches submitted to storage.
     persisted_bytes,
+    /// Batches of messages appended to channel logs by their leaders.
     appends,
+    /// Messages appended to channel logs by their leaders.
     appended_entries,
+    /// Read batches submitted to storage.
     loads,
+    /// Storage completions ignored because they matched no operation in flight.
     late_completions,
+    /// Shard messages sent to other shards of the same node.
     shard_msgs_out,
+    /// Times that a producer had to wait for credit before sending work to a shard.
     shard_msgs_credit_waits,
-    /// Questions to the leaders of slots in a cluster; attempts that went to another node; calls among these; attempts after the first.
+    /// Requests to slot leaders, excluding retries (cluster only).
     leader_requests,
+    /// Attempts of leader requests that went to another node.
     leader_requests_forwarded,
+    /// Attempts of API calls that went to a slot leader on another node.
     calls_forwarded,
+    /// Attempts of leader requests after the first attempt.
     leader_requests_retried,
-    /// Attempts that were declined by a shard that named another leader; that knew none.
+    /// Attempts of leader requests rejected because the slot has a different leader.
     leader_requests_moved,
+    /// Attempts of leader requests rejected by a shard that knew no leader for the slot.
     leader_requests_without_leader,
-    /// Questions that were given up: nothing was done; the outcome is unknown.
+    /// Leader requests that failed as busy and had no effect.
     leader_requests_busy,
+    /// Leader requests that were abandoned with an unknown outcome.
     leader_requests_outcome_unknown,
+    /// Messages rejected because an internal queue was full or their channel could not be activated.
     queue_refusals,
-    /// SENDs and calls that were refused because space was low; because too much waited for the disk.
+    /// Messages and API calls rejected because disk space was low.
     space_refusals,
+    /// Messages and API calls rejected because the storage write queue was full.
     disk_refusals,
-    /// Answers of leaders with entries that were not taken for one of these reasons. They are sent again.
+    /// Batches of replicated entries dropped because of low disk space or a full write queue; the leader resends them.
     entries_deferred,
+    /// Client frames ignored, plus outgoing frames that could not be encoded in the client's protocol version.
     frames_ignored,
+    /// Protocol violations by clients.
     violations,
+    /// Channels loaded into memory.
     channels_activated,
+    /// Times that an idle channel quiesced its Raft group.
     channels_quiesced,
+    /// Idle channels evicted from memory.
     channels_evicted,
-    /// Reads in a cluster that rows alone answered; mails that asked other voters for head rows; reads for which these proved nothing.
+    /// Reads of a quiesced channel served from storage without waking its Raft group (cluster only).
     reads_quiesced,
+    /// Requests to other voters for channel head rows, sent to confirm quiesced reads.
     head_requests,
+    /// Quiesced reads that no quorum confirmed and that fell back to a Raft read.
     reads_unconfirmed,
-    /// Logs of deleted generations that were here.
+    /// Local channel logs made obsolete because their channel generation was deleted.
     generations_ended,
-    /// Deleted messages whose rows went; tombstones that followers were given in the place of such messages.
+    /// Deleted messages whose rows were removed from storage.
     messages_pruned,
+    /// Tombstones sent to followers in place of pruned messages.
     tombstones_sent,
+    /// Commands proposed to slot logs.
     slot_entries,
-    /// Rounds in which the leader of a slot had a majority confirm it, for all reads of a drain.
+    /// Heartbeat rounds started to confirm slot leadership; each round covers a batch of reads.
     slot_confirmations,
-    /// Slots that were given to another node: at a stop, for the balance, or by an operator.
+    /// Slot leadership transfers completed, for shutdown, for rebalancing or at an operator's request.
     slots_transferred,
-    /// Attempts at that which were given up.
+    /// Slot leadership transfers that failed or were abandoned.
     slot_transfers_failed,
-    /// Times that a transfer went on although calls, SENDs or questions of its slot were still under way.
+    /// Times that a slot transfer proceeded although API calls, SENDs or leader requests were still in flight.
     slot_drains_timed_out,
-    /// Changes of lists whose membership rows are all recorded.
+    /// Outbox entries completed, which means that all membership rows of a list change were written.
     outbox_completed,
-    /// Leases that were asked for; machines that had to wait for one; questions that a leader in doubt left unanswered.
+    /// Times that a shard requested or renewed a cache lease.
     lease_renewals,
+    /// Times that a state machine had to wait for a cache lease.
     lease_waits,
+    /// Lease requests ignored because the shard could not confirm that it still leads its slots.
     leases_withheld,
-    /// Changes that were answered when the leases were out, because some node did not say that it forgot.
+    /// Changes that waited for leases to expire because a node did not acknowledge the cache invalidation.
     lease_expiry_waits,
-    /// Snapshots of slots that began to be sent.
+    /// Slot snapshots that a leader started to send.
     snapshots_started,
-    /// Snapshots of slots that were put in place.
+    /// Slot snapshots installed.
     snapshots_restored,
-    /// Comparisons of a slot's settled channels; members that differed; channels that were woken for it.
+    /// Anti-entropy scans started; each compares the quiesced channels of one slot across its replicas.
     anti_entropy_scans,
+    /// Replicas whose digests differed from the leader's in an anti-entropy scan.
     anti_entropy_mismatches,
+    /// Channels woken for repair by anti-entropy.
     anti_entropy_channels_woken,
+    /// RECV frames sent without retry tracking because the connection had too many unacknowledged messages.
     untracked_recvs,
-    /// Connections to which too much waited to be written; how often one was given all that it had missed, for this reason or because
-    /// too much came at once.
+    /// Times that a connection started lagging because its output buffer was over the threshold.
     connections_lagged,
+    /// Times that a connection caught up on all messages that it had missed, after lagging or after a burst.
     connections_caught_up,
-    /// Those that were closed instead: they missed messages of too many channels; too many messages; or these could not be read.
+    /// Lagging connections closed because they missed messages in too many channels.
     lagging_too_many_channels,
+    /// Lagging connections closed because they missed too many messages.
     lagging_too_many_messages,
+    /// Lagging connections closed because their missed messages could not be read.
     lagging_unreadable,
-    /// Connections at another node that were closed because too much waited for that node.
+    /// Connections on another node closed because the push queue for that node was full.
     lagging_owner_queue_full,
-    /// Connections that were closed because too much waited to be written to all of them, and most to them.
+    /// Connections closed because the total of all output buffers was over the limit and theirs was the largest.
     connections_over_output_buffer,
-    /// Pauses of connections whose users were beyond their limits.
+    /// Times that reading from a connection was paused because its user exceeded a rate limit.
     connections_paused,
-    /// Messages that lagging connections were not given at once; that they were given later; that were not stored, and are lost to them.
+    /// Stored messages withheld from lagging connections, to be delivered later.
     recvs_missed,
+    /// Withheld messages delivered to connections during catch-up.
     recvs_caught_up,
+    /// Transient messages dropped because the connection was lagging.
     recvs_dropped,
 }

@@ -1,38 +1,46 @@
-//! Whose fault it is: the peer's (`Violation`, in proto), policy (`Refusal`), the environment (`Fault`), or ours (assertion).
+//! Error types shared by the core and the runtime.
+//!
+//! Errors are classified by cause. A `Violation` (in `wukong-proto`) is a protocol error by the remote side. A
+//! [`Refusal`] is a request that the server rejects. A [`StoreFault`] is a failure of the environment. A bug in the
+//! server itself is an assertion failure.
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use wukong_proto::{ReasonCode, Text};
 
-/// The store failed. After a failed `Persist` the shard makes no further promise.
+/// A failed storage operation. After a failed write, the shard acknowledges nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StoreFault {
-    /// An IO error, or the outcome of a sync is unknown.
+    /// An IO error occurred, or the outcome of a sync is unknown.
     Io,
-    /// No space left; reads go on.
+    /// The disk is full. Reads still work.
     Full,
-    /// What was asked for is damaged for good: a block or a row that fails its checksum, a format this version does not know.
+    /// The requested data is permanently unreadable: a block or row fails its checksum, or this version does not know
+    /// its format.
     Corrupt,
-    /// A limit of the process or the system was reached, such as that of open files; the disk is well.
+    /// A process or system limit was reached, such as the file descriptor limit. The disk itself is healthy.
     ResourceLimit,
 }
 
 impl fmt::Display for StoreFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Io => "the store reported an IO error",
+            Self::Io => "the storage engine reported an IO error",
             Self::Full => "the disk is full",
-            Self::Corrupt => "what is stored there is damaged",
-            Self::ResourceLimit => "the server may not open more files",
+            Self::Corrupt => "the stored data is corrupt",
+            Self::ResourceLimit => "the server reached a resource limit, such as the file descriptor limit",
         })
     }
 }
 
-/// Why a shard cannot start.
+/// An invalid configuration that prevents a shard from starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootError {
+    /// The node id is not between 1 and 1023.
     NodeOutOfRange,
+    /// The shard count is not between 1 and 16, or the shard id is not below it.
     ShardOutOfRange,
+    /// The slot count is not between 1 and 65534.
     SlotsOutOfRange,
 }
 
@@ -42,65 +50,70 @@ impl fmt::Display for BootError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NodeOutOfRange => "the node id must be between 1 and 1023",
-            Self::ShardOutOfRange => "the shard must be below the shard count, which must be between 1 and 16",
+            Self::ShardOutOfRange => "the shard count must be between 1 and 16, and the shard id must be below it",
             Self::SlotsOutOfRange => "the slot count must be between 1 and 65534",
         })
     }
 }
 
-/// Why the server says no to an API call, or could not tell.
+/// The reason why an API call was rejected or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// A field breaks a rule; the text says which and what to do.
+    /// A field is invalid. The text names the field and says how to fix it.
     Invalid(Text),
-    /// The deadline passed; the outcome is unknown.
+    /// The deadline passed. The outcome is unknown.
     Timeout,
     /// A queue is full or the shard is not ready.
     Busy,
-    /// The store failed.
+    /// A storage operation failed.
     Store(StoreFault),
-    /// The event key is closed, in error or cancelled.
+    /// The lane (event key) has already ended: it is closed, failed or canceled.
     StreamClosed,
-    /// What its deltas added up to went with a restart, or was idle for long: it takes a snapshot.
+    /// The text accumulated from the lane's deltas was lost in a restart or dropped after being idle. The caller must
+    /// send a snapshot.
     StreamLost,
-    /// The message, or this shard, has as much of it in memory as it may have.
+    /// The message or the shard has reached its limit for stream data.
     StreamFull,
-    /// A policy said no, with the reason code to return (http-api 2.6).
+    /// A policy rejected the call. Holds the reason code to return (http-api 2.6).
     Reason(ReasonCode),
 }
 
 impl Refusal {
-    /// [`Self::Invalid`] with a constant text.
+    /// Returns [`Self::Invalid`] with a static message.
     #[must_use]
     pub const fn invalid(message: &'static str) -> Self {
         Self::Invalid(Text::from_static(message))
     }
 }
 
-/// Why a login was refused. The text is for a log.
+/// The reason why a login was rejected. The `Display` text is meant for the server log, not for the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoginError {
-    /// The token is not that of the device.
+    /// The token does not match the token registered for the device.
     WrongToken,
-    /// There is a token, but none is registered for this device flag, which the client announces.
+    /// The client sent a token, but none is registered for its device flag. Holds that device flag.
     NoTokenRegistered(u8),
-    /// The token is that of another device flag of the same user.
+    /// The token is registered for a different device flag of the same user.
     WrongDeviceFlag {
+        /// The device flag that the client sent.
         announced: u8,
+        /// The device flag for which the token is registered.
         registered: u8,
     },
-    /// The client sent none.
+    /// The client sent no token.
     NoToken,
+    /// The user is banned.
     Banned,
-    /// The uid, the token or the device id is none that can be.
+    /// The uid, token or device id is malformed or too long.
     InvalidFields,
+    /// The client sent no public key for the key exchange.
     NoClientKey,
-    /// No secret can be agreed on with the client's key.
+    /// No shared secret can be derived from the client's public key.
     InvalidClientKey,
 }
 
 impl LoginError {
-    /// What the client is told.
+    /// Returns the reason code to send in the CONNACK.
     #[must_use]
     pub const fn reason(self) -> ReasonCode {
         match self {
@@ -110,7 +123,7 @@ impl LoginError {
         }
     }
 
-    /// Its kind, as a label of metrics.
+    /// Returns the value of the `reason` label in metrics. Related variants share one value.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -122,7 +135,7 @@ impl LoginError {
         }
     }
 
-    /// Whether somebody who guesses tokens would do the same.
+    /// Returns `true` if the error could be the result of token guessing.
     #[must_use]
     pub const fn is_wrong_token(self) -> bool {
         matches!(self, Self::WrongToken | Self::NoTokenRegistered(_) | Self::WrongDeviceFlag { .. })
@@ -133,50 +146,54 @@ impl fmt::Display for LoginError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongToken => f.write_str("wrong token"),
-            Self::NoTokenRegistered(flag) => write!(f, "wrong token: none is registered for device_flag {flag}"),
+            Self::NoTokenRegistered(flag) => write!(f, "wrong token: no token is registered for device_flag {flag}"),
             Self::WrongDeviceFlag { announced, registered } => {
-                write!(f, "wrong token: it is that of device_flag {registered}, and the client announces {announced}")
+                write!(f, "wrong token: it is registered for device_flag {registered}, but the client sent {announced}")
             }
             Self::NoToken => f.write_str("no token"),
             Self::Banned => f.write_str("banned"),
-            Self::InvalidFields => f.write_str("impossible uid, token or device id"),
+            Self::InvalidFields => f.write_str("invalid uid, token or device id"),
             Self::NoClientKey => f.write_str("no client key"),
-            Self::InvalidClientKey => f.write_str("unusable client key"),
+            Self::InvalidClientKey => f.write_str("invalid client key"),
         }
     }
 }
 
-/// Why the core closes a connection. Shown in logs and counted by name.
+/// The reason why the core closes a connection. The variant name appears in logs and in the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseReason {
-    /// The peer broke the protocol.
+    /// The client violated the protocol.
     Violation,
-    /// CONNECT was refused; the CONNACK precedes the close.
+    /// The CONNECT was rejected. A CONNACK is sent before the close.
     ConnectRefused,
-    /// A transient fault: closed without CONNACK, so that clients come back (decisions D6).
+    /// A transient fault prevented the login. No CONNACK is sent, so that the client reconnects (decisions D6).
     ConnectUnavailable,
+    /// The client did not send a complete CONNECT in time.
     FirstFrameTimeout,
+    /// The server did not finish processing the CONNECT in time.
     AuthTimeout,
+    /// The client sent nothing within the idle timeout.
     Idle,
-    /// Replaced by another login, or kicked.
+    /// The connection was kicked, or replaced by another login.
     Kicked,
-    /// The peer sent DISCONNECT.
+    /// The client sent a DISCONNECT.
     PeerDisconnect,
-    /// Too many bytes waited to be written.
+    /// The client reads too slowly, so its output buffer grew too large.
     SlowReader,
-    /// Too many bytes waited to be written to all connections, and most to this one.
+    /// The total size of all output buffers exceeded the limit, and this connection had the largest buffer.
     OutputBufferFull,
-    /// It missed more messages than it could be given later.
+    /// The connection missed messages that could not be delivered later.
     Lagging,
-    /// It was out of reach of the authority of its user, and may have missed messages.
+    /// The connection was partitioned from its user's authority and may have missed messages.
     Partitioned,
-    /// Too many connections.
+    /// A connection limit was reached.
     TooMany,
+    /// The server is shutting down.
     Stopping,
 }
 
 impl CloseReason {
-    /// What waits to be written is useless to a client that does not read, and goes at once.
+    /// Returns `true` if buffered output is discarded instead of flushed, because the client is not reading it.
     #[must_use]
     pub const fn discards_output(self) -> bool {
         matches!(self, Self::SlowReader | Self::OutputBufferFull)

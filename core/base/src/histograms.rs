@@ -1,4 +1,5 @@
-//! What a shard measures beside its [`Counters`](crate::counters::Counters): latencies, refusals by reason, bytes by kind of frame.
+//! Per-shard metrics other than the plain [`Counters`](crate::counters::Counters): latency histograms, rejections by
+//! reason, and bytes by frame type.
 
 use crate::counters;
 use crate::map::BTreeMap;
@@ -7,34 +8,37 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use wukong_proto::{Frame, ReasonCode};
 
-/// Upper bounds of the buckets of a [`Histogram`], in microseconds. The server's history on disk is written in these buckets.
+/// Inclusive upper bounds of the [`Histogram`] buckets, in microseconds. The metrics history on disk uses the same
+/// buckets.
 pub const BOUNDS_US: [u64; 23] = [
     100, 250, 500, 1_000, 1_500, 2_000, 3_000, 5_000, 7_500, 10_000, 15_000, 20_000, 30_000, 50_000, 75_000, 100_000,
     150_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000,
 ];
 
-/// Latencies, counted in fixed buckets so that those of shards, nodes and times can be added.
+/// A latency histogram. The buckets are fixed, so histograms of different shards, nodes and periods can be added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Histogram {
-    /// Not cumulative. The last one has what is above all bounds.
+    /// The count per bucket of [`BOUNDS_US`], not cumulative. The last element counts the values above the highest
+    /// bound.
     pub buckets: [u64; BOUNDS_US.len() + 1],
+    /// The sum of all recorded latencies, in microseconds.
     pub sum_us: u64,
 }
 
 impl Histogram {
-    /// Counts one latency.
+    /// Records one latency of `us` microseconds.
     pub fn record(&mut self, us: u32) {
         self.buckets[BOUNDS_US.partition_point(|bound| *bound < u64::from(us))] += 1;
         self.sum_us += u64::from(us);
     }
 
-    /// Counts those of `other`, too.
+    /// Adds the counts of `other` to this histogram.
     pub fn add(&mut self, other: &Self) {
         self.buckets.iter_mut().zip(other.buckets).for_each(|(count, n)| *count += n);
         self.sum_us += other.sum_us;
     }
 
-    /// What was counted since it was `earlier`.
+    /// Returns the values recorded since `earlier`, which is an older copy of this histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
@@ -44,27 +48,38 @@ impl Histogram {
     }
 }
 
-/// Microseconds since the SEND with this deadline was decoded. Its deadline travels with it anyway, and unlike the time of the SEND it
-/// does not lie before the start of another node's clock.
+/// Returns the microseconds that have elapsed since a SEND with this `deadline` was decoded.
+///
+/// The start time is derived from the deadline because the deadline already travels with the SEND. Also, the start time
+/// itself could be earlier than the zero point of another node's monotonic clock.
 pub fn since_send(now: Instant, deadline: Instant, send_timeout: Duration) -> u32 {
     let elapsed = (now + send_timeout).since(deadline);
     u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX)
 }
 
 counters! {
-    /// Bytes of frames from and to clients, binary or JSON, without what WebSocket and TLS add.
+    /// Bytes of client frames by frame type, binary or JSON, excluding WebSocket and TLS overhead.
     FrameBytes:
+    /// Bytes of CONNECT frames received from clients.
     connect_bytes,
+    /// Bytes of CONNACK frames sent to clients.
     connack_bytes,
+    /// Bytes of SEND frames received from clients.
     send_bytes,
+    /// Bytes of SENDACK frames sent to clients.
     sendack_bytes,
+    /// Bytes of RECV frames sent to clients.
     recv_bytes,
+    /// Bytes of RECVACK frames received from clients.
     recvack_bytes,
+    /// Bytes of PING frames received from clients.
     ping_bytes,
+    /// Bytes of PONG frames sent to clients.
     pong_bytes,
 }
 
 impl FrameBytes {
+    /// Adds `bytes` to the counter for the type of an inbound `frame`. Frame types without a counter are ignored.
     pub const fn record_received(&mut self, frame: &Frame, bytes: u64) {
         match frame {
             Frame::Connect(_) => self.connect_bytes += bytes,
@@ -76,27 +91,28 @@ impl FrameBytes {
     }
 }
 
-/// Since the shard started.
+/// The latency histograms and rejection counts of one shard since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histograms {
-    /// From a client's SEND to its SENDACK, whatever that says.
+    /// Latency from a client's SEND to its SENDACK, whether it reports success or an error.
     pub sendack: Histogram,
-    /// From a SEND, or the call of a back end, to each first RECV.
+    /// Latency from a SEND or API call to each RECV, excluding retries.
     pub recv: Histogram,
-    /// Messages of clients and back ends, by reason code.
+    /// The number of rejected messages from clients and backends, by reason code.
     pub sends_refused: BTreeMap<u8, u64>,
-    /// By [`LoginError::name`](crate::error::LoginFault::name).
+    /// The number of rejected logins, by [`LoginError::name`](crate::error::LoginError::name).
     pub logins_refused: BTreeMap<&'static str, u64>,
 }
 
 impl Histograms {
+    /// Counts a rejected message under its `reason`. Does nothing if the reason is success.
     pub fn record_send_result(&mut self, reason: ReasonCode) {
         if reason != ReasonCode::SUCCESS {
             *self.sends_refused.entry(reason.0).or_default() += 1;
         }
     }
 
-    /// Counts those of another shard, too.
+    /// Adds the values of another shard to this one.
     pub fn add(&mut self, other: &Self) {
         self.sendack.add(&other.sendack);
         self.recv.add(&other.recv);

@@ -1,691 +1,902 @@
-//! Every limit of the core, with its unit and what happens beyond it (decisions A6).
+//! Limits, timeouts and batch sizes of the sans-IO core.
+//!
+//! Each constant states what it bounds and, where relevant, what happens when the bound is reached (decisions A6). Some
+//! constants are only defaults for `ShardConfig` or [`PageSizes`](crate::page_sizes::PageSizes). Compile-time
+//! assertions at the end of the file check the relations between the constants.
 
 use core::time::Duration;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// No complete CONNECT within this: closed.
+// Connection timeouts and shutdown
+
+/// Time within which a new connection must send a complete CONNECT. Otherwise it is closed.
 pub const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// CONNECT received but not answered within this more: closed without CONNACK.
+/// Time within which a received CONNECT must be decided. Otherwise the connection is closed without a CONNACK.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
-/// A client whose login was refused has this long to go by itself.
+/// Time that a client has to disconnect by itself after its login was rejected.
 pub const REFUSED_CLOSE_DELAY: Duration = Duration::from_secs(5);
-/// Connections of a shard whose login was refused and that are still there: beyond it the one that has been there longest is closed.
+/// Maximum number of connections per shard that stay open after a rejected login. Above it, the oldest one is closed.
 pub const REFUSED_CONNS_MAX: usize = 1_024;
-/// No inbound byte for this long: closed, no frame.
+/// Time without inbound bytes after which a connection is closed. No DISCONNECT is sent.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
-/// Time a kicked connection has to drain its DISCONNECT (semantics 3.4).
+/// Time that a kicked connection has to read its DISCONNECT before it is closed (semantics 3.4).
 pub const KICK_CLOSE_DELAY: Duration = Duration::from_secs(2);
-/// The same of who was banned: what they still have to say is not waited for.
+/// Delay before the connection of a banned user is closed. It is zero, so no further input of that user is accepted.
 pub const BAN_CLOSE_DELAY: Duration = Duration::ZERO;
-/// The same after a master token was replaced (semantics 3.3.1).
+/// Delay before a connection is closed because the token of its master device was replaced (semantics 3.3.1).
 pub const TOKEN_KICK_CLOSE_DELAY: Duration = Duration::from_secs(10);
-/// A graceful stop finishes commits within this.
+/// Time that a graceful shutdown has to finish in-flight commits.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
-/// Connections that are closed at the end of the grace have so long to take what is written to them.
+/// Time that connections closed at the end of [`SHUTDOWN_GRACE`] have to read their remaining output.
 pub const SHUTDOWN_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Channels that a stop brings to rest in one write.
+/// Maximum number of channels that the shutdown flush writes in one batch.
 pub const SHUTDOWN_FLUSH_BATCH: u32 = 4_096;
-/// Time until those are looked at again that were still handing something on.
+/// Delay before the shutdown flush revisits channels that were still distributing messages.
 pub const SHUTDOWN_FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Inbound bytes not yet decoded: beyond it the connection is closed.
+// Connection buffers and field lengths
+
+/// Maximum number of undecoded inbound bytes per connection. Above it, the connection is closed.
 pub const INBOUND_BYTES_MAX: usize = MIB + 64 * KIB;
-/// Bytes of a frame or document before CONNACK left, and read at once until then: a longer one closes the connection.
+/// Maximum size in bytes of a frame or JSON document before the CONNACK is sent. A larger one closes the connection.
+///
+/// This is also the read size until the CONNACK.
 pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 * KIB;
-/// Bytes held while CONNECT is being answered: beyond it the connection is closed. What one read may bring behind a CONNECT fits.
+/// Maximum number of bytes buffered while a CONNECT is being processed. Above it, the connection is closed.
+///
+/// The limit leaves space for one full read after the CONNECT.
 pub const AUTH_BUFFER_BYTES_MAX: usize = 2 * UNAUTHENTICATED_BYTES_MAX;
-/// Bytes waiting to be written: beyond it the connection is closed.
+/// Maximum size in bytes of one connection's output buffer. Above it, the connection is closed.
 pub const OUTBOUND_BYTES_MAX: usize = 4 * MIB;
-/// From so many on the connection is lagging: stored messages are noted instead, and read again for it when it has half of that left.
+/// Output buffer size in bytes at which a connection starts lagging.
+///
+/// Stored messages for a lagging connection are recorded as missed instead of being written. They are read again and
+/// delivered when the buffer has drained to half of this size.
 pub const OUTBOUND_LAGGING_BYTES: usize = 2 * MIB;
-/// Bytes waiting to be written to all connections of a node: beyond it the one with most is closed.
+/// Maximum total size in bytes of all output buffers of a node. Above it, the connection with the largest buffer is
+/// closed.
 pub const OUTPUT_BUFFER_TOTAL_MAX: usize = 256 * MIB;
-/// Connections of a shard that are lagging: beyond it further ones are closed.
+/// Maximum number of lagging connections per shard. Further connections that start lagging are closed.
 pub const LAGGING_CONNS_MAX: usize = 1_000;
-/// Messages that a lagging connection may miss whose client has not made room for [`LAGGING_TIMEOUT`]: beyond it the connection is closed,
-/// and the client syncs.
+/// Maximum number of missed messages of a connection that has been lagging for [`LAGGING_TIMEOUT`]. Above it, the
+/// connection is closed and the client has to sync.
 pub const MISSED_MESSAGES_MAX: usize = 1_024;
-/// So many times as many may be missed by a client who reads, 24 bytes each. That is more than a crash has handed out again to somebody
-/// who could read what came before it.
+/// Multiplier of [`MISSED_MESSAGES_MAX`] for a client that is still reading. Each missed message takes 24 bytes.
+///
+/// The product is larger than the redelivery burst after a crash, for a client that kept up before the crash.
 pub const MISSED_READING_FACTOR: usize = 16;
-/// 2 MiB take so long at 100 KB/s.
+/// Time after which a lagging client no longer counts as reading. At 100 KB/s, it takes about this long to drain half
+/// of [`OUTBOUND_LAGGING_BYTES`].
 pub const LAGGING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Messages that are read for it at once, if they have not more bytes than a quarter of what makes it lag.
+/// Maximum number of missed messages in one catch-up read. A read is also limited to a quarter of
+/// [`OUTBOUND_LAGGING_BYTES`].
 pub const CATCH_UP_PAGE: usize = 64;
-/// Such reads that fail in a row, one every [`READ_RETRY_INTERVAL`], because the channel is not served or the store cannot read it: then the
-/// connection is closed.
+/// Number of consecutive failed catch-up reads after which the connection is closed.
+///
+/// A read fails if the channel is not being served or the store cannot read it. It is retried every
+/// [`READ_RETRY_INTERVAL`].
 pub const CATCH_UP_ATTEMPTS_MAX: u8 = 20;
-/// Room kept for the next write batch.
+/// Maximum number of bytes preallocated for the next write batch.
 pub const BATCH_RESERVE_MAX: usize = 256 * KIB;
-/// Outbound frames are cut from chunks of this size.
+/// Size in bytes of the buffers from which outbound frames are split off.
 pub const FRAME_CHUNK_BYTES: usize = 8 * KIB;
-/// Plaintext payload on every entry path: beyond it SENDACK NotAllowSend. An encrypted RECV then fits a client's 1 MiB.
+/// Maximum size in bytes of a plaintext payload, on every entry path. A larger one gets SENDACK `NotAllowSend`.
+///
+/// With this limit, an encrypted RECV fits in the 1 MiB that clients accept.
 pub const PAYLOAD_MAX: usize = 700 * KIB;
-/// Bytes of a channel id given by a client: beyond it SENDACK ChannelIDError.
+/// Maximum length in bytes of a channel id from a client. A longer one gets SENDACK `ChannelIDError`.
 pub const CHANNEL_ID_MAX: usize = 255;
-/// Bytes of a uid: beyond it CONNACK AuthFail.
+/// Maximum length in bytes of a uid. A longer one gets CONNACK `AuthFail`.
 pub const UID_MAX: usize = 120;
-/// Bytes of a client_msg_no: beyond it SENDACK NotAllowSend.
+/// Maximum length in bytes of a `client_msg_no`. A longer one gets SENDACK `NotAllowSend`.
 pub const CLIENT_MSG_NO_MAX: usize = 255;
-/// Bytes of a token: beyond it CONNACK AuthFail, or an API refusal. Signed ones (JWT) of 2 KiB fit.
+/// Maximum length in bytes of a token. A longer one gets CONNACK `AuthFail` or an API error. A 2 KiB JWT fits.
 pub const TOKEN_MAX: usize = 2_560;
-/// Bytes of a device id: beyond it CONNACK AuthFail.
+/// Maximum length in bytes of a device id. A longer one gets CONNACK `AuthFail`.
 pub const DEVICE_ID_MAX: usize = 1_024;
-/// Bytes of the trail that are overwritten at once.
+/// Size in bytes of one block of the timeline's ring buffer. The timeline overwrites a whole block at a time.
 pub const TIMELINE_BLOCK_BYTES: usize = 64 * 1024;
-/// Bytes of a text in the trail. Of valid ones only a device id can be longer.
+/// Length in bytes to which strings in the timeline are truncated. Among valid identifiers, only a device id can be
+/// longer.
 pub const TIMELINE_TEXT_MAX: usize = 255;
-/// The trail names who was offline among up to so many recipients; else one message to a large group would fill it.
+/// Maximum number of recipients of a push for which the timeline records each offline uid.
+///
+/// For more recipients it records only a count, because one message to a large group would otherwise fill the timeline.
 pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
 
-/// Messages a second of one user, all their connections together: beyond it they are read more slowly. Twice what a back end's account
-/// needs that writes to everybody.
+// Per-user rate limits
+
+/// Default rate limit in messages per second for one user, across all of the user's connections. Above it, the
+/// connections are read more slowly.
+///
+/// The value is twice the rate needed by a backend account that writes to all users.
 pub const USER_MESSAGES_PER_SECOND: u32 = 2_000;
-/// Payload bytes a second of one user: the same.
+/// Default rate limit in payload bytes per second for one user. Above it, the user's connections are read more slowly.
 pub const USER_BYTES_PER_SECOND: u64 = 8 * MIB as u64;
-/// Channels a second whose first message is one user's: the same. Such a message costs several times as much as any other.
+/// Default rate limit in new chats per second for one user. Above it, the user's connections are read more slowly.
+///
+/// A new chat is a channel whose first message is from this user. That message costs several times as much as any
+/// other.
 pub const USER_NEW_CHATS_PER_SECOND: u32 = 100;
-/// A message to a group counts once more for every so many people who are there to get it, since that is what it costs.
+/// Number of online recipients for which a group message is charged as one extra message. This reflects the cost of the
+/// fan-out.
 pub const RECIPIENTS_PER_RATE_UNIT: u32 = 16;
-/// PINGs a second of one connection: beyond it the connection is read more slowly. Clients send one a minute.
+/// Maximum number of PINGs per second on one connection. Above it, the connection is read more slowly. Clients normally
+/// send one per minute.
 pub const PINGS_PER_SECOND: u32 = 100;
-/// Seconds' worth of each that a user may use at once after a pause.
+/// Default burst allowance of each per-user rate limit, in seconds' worth of its rate.
 pub const USER_BURST_SECONDS: u32 = 5;
-/// Users that are gone and whose use is not paid for by time yet: beyond it those are forgotten that owe least.
+/// Maximum number of offline users whose rate limiter is retained because it has not refilled yet. Above it, the
+/// limiters that are closest to full are dropped.
 pub const RATE_LIMIT_OFFLINE_USERS_MAX: usize = 65_536;
-/// A connection whose user is beyond their limits is not read for so long at once; then one message passes. What waits behind it, PINGs
-/// too, waits no longer than clients bear.
+/// Maximum length of one read pause of a rate-limited connection. After each pause, one message is let through.
+///
+/// This keeps the frames that wait behind that message, including PINGs, within the timeouts of clients.
 pub const RATE_LIMIT_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A connection tells its user's authority what it sent when that is one in so many parts of what a second allows.
+/// Number of usage reports per second from a connection that sends exactly at the rate limit.
+///
+/// A connection reports to its user's authority whenever it has used 1/N of the per-second quota, where N is this
+/// value.
 pub const RATE_REPORTS_PER_SECOND: u64 = 100;
 
-/// Bytes of a shard's SENDs that wait for their sender's chain, and again of those kept for a repeat: beyond it SENDACK RateLimit.
+// Routing of SENDs and distribution of messages
+
+/// Maximum number of bytes of buffered SENDs per shard. Above it, a SEND gets SENDACK `RateLimit`.
+///
+/// The limit applies separately to SENDs that wait for the sender's handler chain and to SENDs that are retained for a
+/// retry.
 pub const SENDS_BUFFERED_BYTES_MAX: usize = 128 * MIB;
-/// A SEND that finds no credit of another node is kept while less than this is kept for its slot: beyond it SENDACK RateLimit.
+/// Maximum number of bytes buffered per slot for SENDs that have no credit at the remote leader. Above it, such a SEND
+/// gets SENDACK `RateLimit`.
 pub const FORWARD_BURST_BYTES: usize = PENDING_ACK_BYTES_MAX;
-/// A SEND that came back from a leader is not sent to the same one again before this.
+/// Minimum delay before a SEND that a leader returned is sent to the same leader again.
 pub const FORWARD_BACKOFF: Duration = Duration::from_millis(50);
-/// So long a replaced leader that is still linked may say what became of SENDs: then their outcome is unknown.
+/// Time to wait for a former leader that is still linked to report the outcome of in-flight SENDs. After it, their
+/// outcome is unknown.
 pub const FORWARD_GRACE: Duration = Duration::from_millis(200);
-/// So long an authority remembers that it did not take a SEND: by then its owner does not repeat it any more.
+/// Time for which a channel authority remembers a gap, that is, a SEND that it did not accept. After it, the owner no
+/// longer retries that SEND.
 pub const SEND_GAP_TTL: Duration = Duration::from_secs(SEND_TIMEOUT.as_secs() + 1);
-/// Rounds with such a gap that a shard notes in that time: beyond it only the first SEND of each round is taken.
+/// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Above it, only the first SEND of each attempt is
+/// accepted.
 pub const SEND_GAPS_MAX: usize = 262_144;
-/// Messages whose connections a shard of a cluster remembers: an older one that a new leader hands on may reach its origin.
+/// Number of recent messages whose origin connection a shard remembers in a cluster.
+///
+/// If a new leader redelivers an older message, the connection that sent it may receive it.
 pub const ORIGINS_MAX: usize = 65_536;
-/// Events waiting per channel: beyond it SENDACK RateLimit.
+/// Maximum number of SENDs waiting in one channel. Above it, a SEND gets SENDACK `RateLimit`.
 pub const CHANNEL_QUEUE_MAX: usize = 1_000;
-/// Pushes on their way to the push queues of one shard: beyond it the channel's distribution waits.
+/// Maximum number of pushes in flight to the push queues of one shard. At the limit, channels pause their distribution.
 pub const PUSHES_MAX: usize = 4_096;
-/// Push queues of a shard.
+/// Number of push queues per shard.
 pub const PUSH_QUEUES: usize = 64;
-/// Events a drain takes from one queue before the next queue runs.
+/// Maximum number of events processed from one queue before the next queue runs.
 pub const DRAIN_EVENTS_MAX: usize = 100;
-/// Events one `handle` runs before it returns to the shell.
+/// Maximum number of events that one call to `Shard::handle` processes before it returns to the runtime.
 pub const TURN_EVENTS_MAX: usize = 256;
-/// Machines waiting to run, and mail to itself: beyond it the shard takes no new work until it caught up.
+/// Number of runnable state machines plus loopback messages at which a shard stops accepting new work until it has
+/// caught up.
 pub const RUN_QUEUE_THRESHOLD: usize = 65_536;
-/// Committed entries that wait for their recipients' push queues: beyond it the channel refuses SENDs with RateLimit.
+/// Maximum number of messages per channel that wait to be pushed. At the limit, the channel rejects SENDs with
+/// `RateLimit`.
 pub const OUTGOING_ENTRIES_MAX: usize = 4_096;
-/// Messages of one push.
+/// Maximum number of messages in one push.
 pub const PUSH_ENTRIES_MAX: usize = 64;
-/// Pushes of a channel in a cluster that some slot has not accepted, where like ones in a row count as one: beyond it new ones wait.
+/// Maximum number of pending pushes per channel in a cluster. At the limit, new pushes wait.
+///
+/// A push is pending until every recipient slot has accepted it. Consecutive pushes in the same state are merged and
+/// count as one.
 pub const PENDING_PUSHES_MAX: usize = 16_384;
-/// The same of their messages in memory.
+/// Maximum number of message bytes that the pending pushes of a channel hold in memory. At the limit, new pushes wait.
 pub const PENDING_PUSH_BYTES_MAX: usize = 8 * MIB;
-/// The same of the users who were absent for them.
+/// Maximum number of offline recipients that the pending pushes of a channel hold. At the limit, new pushes wait.
 pub const PENDING_OFFLINE_UIDS_MAX: usize = 1 << 20;
-/// Beyond these bytes of such pushes, stored messages are left to the log at once.
+/// Number of pending push bytes per channel above which stored messages are evicted from memory immediately. They are
+/// read from the log again when needed.
 pub const PENDING_PUSH_EVICT_BYTES: usize = MIB;
-/// Otherwise after this time. Where new pushes wait, messages that are not stored are given up then.
+/// Time after which the stored messages of a pending push are evicted from memory.
+///
+/// While new pushes are waiting, transient messages are also abandoned after this time.
 pub const PENDING_PUSH_MEMORY_TTL: Duration = Duration::from_millis(700);
-/// Messages of a range of the log whose connection is remembered: later ones may come back to it.
+/// Maximum number of origin connections remembered for a merged range of pending pushes. Later messages of the range
+/// may be delivered to the connection that sent them.
 pub const PENDING_ORIGINS_MAX: usize = 16_384;
-/// How often a channel is looked at while a slot lacks a push.
+/// Interval at which a channel is checked while a slot has missed one of its pushes.
 pub const PENDING_PUSH_TICK: Duration = Duration::from_millis(100);
-/// How long a message that is not stored waits for a slot that takes nothing.
+/// Time for which a transient message waits for a slot that accepts no pushes. After it, the push is abandoned.
 pub const TRANSIENT_PUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the receipts of a slot's former leader are waited for.
+/// Time to wait for push acks from the former leader of a slot.
 pub const PUSH_ACK_GRACE: Duration = Duration::from_millis(200);
-/// How often a user authority asks owners and voters about its pushes. What is younger than this is pushed again after a failover.
+/// Interval at which a user authority confirms its pushes with the connection owners and the slot's voters. Pushes
+/// younger than this are repeated after a failover.
 pub const PUSH_ACCEPT_INTERVAL: Duration = Duration::from_millis(25);
-/// While more pushes than this are not accepted, they are looked at once in a round, and not after each answer.
+/// Maximum number of unacknowledged pushes that are checked after every response. With more, they are checked once per
+/// [`PUSH_ACCEPT_INTERVAL`].
 pub const PUSH_ACCEPT_EAGER_MAX: usize = 2_048;
-/// A push of more bytes goes to a far owner message by message, and not reader by reader.
+/// Maximum size in bytes of a push that is sent to a remote owner recipient by recipient. A larger push is sent message
+/// by message, so that each message crosses the link only once.
 pub const PUSH_BY_RECIPIENT_BYTES_MAX: usize = 64 * KIB;
-/// Pushes that wait for a roll call at one shard: beyond it they keep their credit.
+/// Maximum number of bytes of pushes per shard that wait for a presence resync without holding credit. Further pushes
+/// keep their credit, which applies backpressure.
 pub const RESYNC_PUSH_BYTES_MAX: usize = 32 * MIB;
-/// Pushes that wait for one shard of another node: beyond it they take of the reserve, or their connections are closed.
+/// Maximum number of bytes of pushes queued for one remote shard. Further pushes use [`OWNER_RESERVE_BYTES`]; if that
+/// fails, their target connections are closed.
 pub const OWNER_QUEUE_BYTES: usize = 64 * MIB;
-/// Room beyond that, so that a flood in one channel does not cost the readers of the others their connections.
+/// Extra capacity in bytes above [`OWNER_QUEUE_BYTES`], so that a flood in one channel does not disconnect the
+/// recipients of other channels.
 pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;
-/// A channel that has so much of it gets no more.
+/// Maximum number of bytes of [`OWNER_RESERVE_BYTES`] that one channel may use.
 pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
-/// Commands without a channel that have not left a shard, with their recipients: beyond it RateLimit.
+/// Maximum number of bytes per shard of unsent commands that have no channel, including their recipient lists. Above
+/// it, such a command is rejected with `RateLimit`.
 pub const UNPUSHED_BYTES_MAX: usize = 32 * MIB;
-/// Senders of a channel whose rights are remembered: beyond it all are forgotten, and read again as they come.
+
+// Permission caches and leases
+
+/// Maximum number of senders per channel whose permissions are cached. Above it, the cache is cleared and refilled on
+/// demand.
 pub const SENDER_CACHE_MAX: usize = 4_096;
-/// Members of a channel that are kept in memory, and read at once: more are read page by page for every push.
+/// Maximum number of channel members that are cached, and that are read in one page. A larger member list is read page
+/// by page for every push.
 pub const MEMBERS_PAGE: u32 = 512;
-/// Hash buckets of people whose lists changed: two in one bucket only cost a question.
+/// Number of hash buckets that track changes to users' lists. A collision costs only one extra request.
 pub const CONTACT_CACHE_VERSION_BUCKETS: usize = 1_024;
-/// What is remembered of a node's slots holds so long after the sending of a question that it answered (semantics 4.6.9).
+/// Time for which cached data of a node's slots stays valid, measured from when the lease request was sent (semantics
+/// 4.6.9).
 pub const LEASE_DURATION: Duration = Duration::from_secs(1);
-/// A lease that is used is asked for again after this.
+/// Interval at which a lease is renewed while it is in use.
 pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_millis(250);
-/// So long after it was granted a lease is out, also by a clock that is slower.
+/// Time after which the granting leader treats a lease as expired. It exceeds [`LEASE_DURATION`] to allow for a slower
+/// clock at the holder.
 pub const LEASE_EXPIRY: Duration = Duration::from_millis(1_050);
-/// A leader grants none when no beat that it sent within this time was echoed by a majority.
+/// Maximum age of the last heartbeat that a quorum acknowledged. With an older one, a leader grants no leases.
 pub const LEASE_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// So long after a slot's election, all leases of its former leaders are out.
+/// Time after a slot election by which all leases granted by former leaders have expired.
 pub const LEASE_EXPIRY_AFTER_ELECTION: Duration = Duration::from_millis(3_500);
-/// Channels that one user opens at once at a shard, by their first message; others of theirs wait.
+/// Maximum number of channels that one user's messages may be opening concurrently on a shard. The user's other
+/// channels wait.
 pub const CHANNEL_OPENS_PER_USER: usize = 32;
-/// Parked loads per channel: beyond it the queue waits.
+/// Maximum number of deduplication lookups in flight per channel. At the limit, the channel's queue waits.
 pub const PARKED_LOADS_MAX: usize = 16;
 
-/// Entries of one append group.
+// Appends, replication and leadership
+
+/// Maximum number of entries in one append batch.
 pub const APPEND_ENTRIES_MAX: usize = 1_024;
-/// Bytes of one append group, or one entry.
+/// Maximum size in bytes of one append batch. A batch always has at least one entry.
 pub const APPEND_BYTES_MAX: usize = MIB;
-/// What an entry takes beside its payload, as it is counted before it is written.
+/// Estimated size in bytes of an entry without its payload. It is used for accounting before the entry is encoded.
 pub const ENTRY_OVERHEAD: usize = 256;
-/// Bytes that wait for the disk, of all shards of a node: a shard with more than its part refuses what would write, SENDs with RateLimit.
-/// What was taken before may still become twice as much. The storage ends the process at four times this.
+/// Maximum number of bytes waiting for the disk, across all shards of a node.
+///
+/// A shard that exceeds its equal share rejects writes; SENDs get `RateLimit`. Work that was already accepted can still
+/// double the amount. The storage layer terminates the process at four times this limit.
 pub const WRITE_QUEUE_BYTES_MAX: usize = 256 * MIB;
-/// What all shards together write after space has run low, before they take no more entries of channels from other nodes.
+/// Number of bytes that all shards together may write after disk space has run low, before they stop accepting channel
+/// entries from other nodes.
 pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
-/// What each write takes beside its rows, as it is counted there.
+/// Fixed size in bytes that each write batch counts toward [`WRITE_QUEUE_BYTES_MAX`] in addition to its rows.
 pub const WRITE_OVERHEAD: usize = KIB;
-/// Uncommitted bytes a group keeps in memory: beyond it proposals are refused.
+/// Maximum number of uncommitted bytes that a Raft group holds in memory. Above it, proposals are rejected.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 * MIB;
-/// Committed entries that the leader of a slot keeps for its followers; older ones are read from disk.
+/// Number of bytes of committed entries that a slot leader caches for its followers. Older entries are read from disk.
 pub const SLOT_TAIL_BYTES: usize = MIB;
-/// The same for the leader of a channel.
+/// Number of bytes of committed entries that a channel leader caches for its followers. Older entries are read from
+/// disk.
 pub const CHANNEL_TAIL_BYTES: usize = 64 * KIB;
-/// Epochs that the log of one group may show. Each costs an election; a group with more stops.
+/// Maximum number of epoch markers in the log of one Raft group. Each marker takes an election. A group with more
+/// markers stops.
 pub const EPOCH_MARKERS_MAX: u32 = 65_536;
-/// Bytes of their rows.
+/// Maximum total size in bytes of the epoch marker rows of one Raft group.
 pub const EPOCH_MARKERS_BYTES_MAX: u32 = 4 * MIB as u32;
-/// Entries of a channel's log that are read at once.
+/// Maximum number of entries in one read of a channel log.
 pub const LOG_PAGE: u32 = 1_024;
-/// Entries of a slot's log that are read at once when it begins.
+/// Maximum number of entries in one read of a slot log while the slot is loading.
 pub const SLOT_LOG_PAGE: u32 = 1_000;
-/// Channels that may owe something, and are read at once when a slot begins to be led.
+/// Maximum number of dirty channels (channels that may have unfinished work) that a new slot leader reads in one page.
 pub const DIRTY_PAGE: u32 = 256;
-/// In a cluster, a node activates so many of them at a time, unless somebody wants them sooner.
+/// Number of dirty channels that a cluster node activates per batch. A channel that a request needs is activated
+/// immediately.
 pub const DIRTY_ACTIVATION_BATCH: usize = 40;
-/// Time before each such batch: 2,000 channels a second.
+/// Delay before each batch of [`DIRTY_ACTIVATION_BATCH`] channels. This gives 2,000 channels per second.
 pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
-/// Bytes of entries, or one entry, that are offered to a follower that has taken nothing for long.
+/// Maximum number of entry bytes sent to a follower that has accepted nothing for a long time. At least one entry is
+/// sent.
 pub const PROBE_BYTES: usize = 4 * KIB;
-/// Logs of channels that a shard reads at once for followers that lag, up to a MiB of each.
+/// Maximum number of concurrent channel log reads per shard for lagging followers. Each read returns up to 1 MiB.
 pub const LOG_READS_MAX: u32 = 16;
-/// Channels that a shard leads, and that hear at once that a node is back.
+/// Number of channels led by a shard that are notified in one batch when a peer comes back up.
 pub const PEER_UP_PAGE: u32 = 256;
-/// Time before the next of these pages: 12,800 channels a second.
+/// Delay between two batches of [`PEER_UP_PAGE`] channels. This gives 12,800 channels per second.
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
-/// Voters of a slot and of its channels, if there are as many nodes.
+/// Number of voters of a slot and of its channels, if the cluster has that many nodes.
 pub const REPLICAS: usize = 3;
-/// Voters of the cluster's slot. Further nodes are its learners.
+/// Maximum number of voters of the cluster slot. The other nodes are learners.
 pub const CLUSTER_VOTERS_MAX: usize = 5;
-/// Followers whose link to their leader broke stand one after the other, so far apart.
+/// Delay between the campaigns of successive followers after their link to the leader broke.
 pub const ELECTION_STAGGER: Duration = Duration::from_millis(50);
-/// After its start a slot's preferred node stands this soon, which is before any other that started with it.
+/// Delay from startup until the preferred node of a slot campaigns. It is short enough that this node campaigns before
+/// the nodes that started at the same time.
 pub const PREFERRED_ELECTION_DELAY: Duration = Duration::from_millis(750);
-/// A follower that was not heard for so long is not fit to be given a slot.
+/// Time without contact after which a follower is not eligible as the target of a slot transfer.
 pub const SUCCESSOR_CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A slot that is given away waits so long for its calls, as long for its SENDs, and as long for other questions.
+/// Maximum time for each drain phase of a slot transfer. The phases wait for API calls, for SENDs and for other leader
+/// requests.
 pub const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// Then its next leader has so long to serve.
+/// Time that the target of a slot transfer has to start serving after the slot was drained.
 pub const TRANSFER_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often it is looked at meanwhile.
+/// Interval at which the progress of a slot transfer is checked.
 pub const TRANSFER_TICK: Duration = Duration::from_millis(10);
-/// The part of `SHUTDOWN_GRACE` in which slots are given away and clients stay.
+/// Part of [`SHUTDOWN_GRACE`] that is used to transfer slots while clients stay connected.
 pub const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A slot goes back to its preferred node when that has been linked and has kept up for so long.
+/// Time for which the preferred node of a slot must be linked and caught up before the slot is transferred back to it.
 pub const BALANCE_DELAY: Duration = Duration::from_secs(5);
-/// How often that is looked at, while a slot is to go back.
+/// Interval of the rebalancing check while a slot is waiting to return to its preferred node.
 pub const BALANCE_TICK: Duration = Duration::from_millis(250);
-/// Pause after a transfer that failed.
+/// Backoff after a failed slot transfer.
 pub const BALANCE_BACKOFF: Duration = Duration::from_secs(30);
-/// Slots of a shard that go back at a time.
+/// Maximum number of concurrent rebalancing transfers per shard.
 pub const BALANCE_CONCURRENCY: usize = 2;
-/// Messages of an active channel that the node may lack then.
+/// Maximum number of messages by which the target of a rebalancing transfer may lag in any active channel.
 pub const BALANCE_LAG_MAX: u64 = 1_024;
-/// Time between two comparisons of a slot's settled channels with those of another member (cluster-and-raft 4.19).
+
+// Anti-entropy and bootstrap
+
+/// Interval between two anti-entropy scans, which compare the quiesced channels of a slot with another replica
+/// (cluster-and-raft 4.19).
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The same after a process, a link or a leader is new, and up to twice that: by then channels that were active have settled again.
+/// Minimum delay before an anti-entropy scan after a process start, a new link or a leader change. The actual delay is
+/// up to twice as long. By then, channels that were active have quiesced again.
 pub const ANTI_ENTROPY_INITIAL_DELAY: Duration = Duration::from_secs(30);
-/// Nodes with which a cluster may be founded.
+/// Maximum number of nodes with which a cluster can be bootstrapped.
 pub const BOOTSTRAP_NODES_MAX: usize = 7;
-/// A founder gives away the place of a node that it has not heard for so long.
+/// Time without contact after which the bootstrap node drops a joining node, so that another node can replace it.
 pub const BOOTSTRAP_NODE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Digests of a slot.
+/// Number of digests (hash buckets) per slot in an anti-entropy scan.
 pub const ANTI_ENTROPY_BUCKETS: usize = 1_024;
-/// Head rows read at once.
+/// Maximum number of head rows in one anti-entropy read.
 pub const ANTI_ENTROPY_PAGE: u32 = 128;
-/// Time between two such reads: 25,000 channels a second at most.
+/// Delay between two anti-entropy reads. This gives at most about 25,000 channels per second.
 pub const ANTI_ENTROPY_PAGE_INTERVAL: Duration = Duration::from_millis(5);
-/// Rows of one answer, to which one page more may come.
+/// Number of rows at which an anti-entropy response is full. A response can exceed it by one page.
 pub const ANTI_ENTROPY_RESPONSE_ROWS: usize = 256;
-/// Questions that wait at a member: beyond it they are dropped.
+/// Maximum number of anti-entropy requests queued at a replica. Further requests are dropped.
 pub const ANTI_ENTROPY_REQUESTS_MAX: usize = 64;
-/// A member that has not answered within this is left for the next time.
+/// Time to wait for an anti-entropy response. A replica that does not respond is skipped until the next scan.
 pub const ANTI_ENTROPY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time that each channel takes that is woken: 500 a second.
+/// Delay added to an anti-entropy scan for each channel that it wakes. This gives 500 channels per second.
 pub const ANTI_ENTROPY_WAKE_INTERVAL: Duration = Duration::from_millis(2);
-/// Rows of a deleted log that go at once: between two such steps others read and write.
+
+// Deletion and channel activation
+
+/// Maximum number of rows of a deleted log that are purged in one step. Other reads and writes run between the steps.
 pub const PURGE_ROWS: u32 = 256;
-/// Messages that one step of a deletion looks at, and rows that it reads at once.
+/// Maximum number of messages that one deletion step examines, and of rows that it reads in one page.
 pub const DELETE_PAGE: usize = 1_024;
-/// Runs of deleted messages in one log, beside that at its beginning: beyond it a deletion is refused. They are one row, of some 300 KiB then.
+/// Maximum number of deleted seq ranges in one log, not counting a range at the start of the log. Above it, a deletion
+/// is rejected.
+///
+/// The ranges are stored in one row, which takes about 300 KiB at the limit.
 pub const DELETED_RANGES_MAX: usize = 100_000;
-/// What waits for a replica that is being loaded: more is lost, and repeated by its sender.
+/// Maximum number of Raft inputs buffered for a replica that is still loading. Further inputs are dropped, and their
+/// sender retries.
 pub const EARLY_INPUTS_MAX: usize = 16;
-/// Entries between two head rows of a channel: bounds what activation reads.
+/// Maximum number of entries between two writes of a channel's head row. This bounds how much of the log an activation
+/// reads.
 pub const HEAD_INTERVAL_ENTRIES: u64 = 256;
 
-/// Absolute deadline of a SEND at its owner; then SENDACK SystemError.
+// Requests in flight
+
+/// Time within which the owner of a connection must acknowledge a SEND. After it, the SEND gets SENDACK `SystemError`.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Payload bytes of such SENDs: beyond it reading pauses.
+/// Maximum number of payload bytes of SENDs without a SENDACK per connection. At the limit, reading pauses.
 pub const PENDING_ACK_BYTES_MAX: usize = 4 * MIB;
-/// SENDs of one connection without SENDACK: beyond it reading pauses.
+/// Maximum number of SENDs without a SENDACK per connection. At the limit, reading pauses.
 pub const PENDING_ACKS_MAX: usize = 512;
-/// Deadline of an API call.
+/// Timeout of an API call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// API calls in flight per shard: beyond it Busy.
+/// Maximum number of API calls in flight per shard. Further calls are rejected with `Busy`.
 pub const CALLS_MAX: usize = 4_096;
-/// Deadline of a question to the leader of a slot, with all its attempts. A call that is forwarded is one.
+/// Timeout of a request to a slot leader, including all attempts. A forwarded API call is such a request.
 pub const LEADER_REQUEST_TIMEOUT: Duration = CALL_TIMEOUT;
-/// Such questions that a shard keeps, and that it has taken as a leader: beyond it Busy.
+/// Maximum number of leader requests per shard, counted separately for outbound and inbound requests. Further requests
+/// are rejected with `Busy`.
 pub const LEADER_REQUESTS_MAX: usize = 131_072;
-/// Those of one queue that are sent and not answered: the others wait at the asker.
+/// Maximum number of leader requests in flight per outbound queue. Further requests wait at the requester.
 pub const LEADER_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
-/// Refusals that name another leader which a question follows: after one more it is Busy.
+/// Maximum number of redirects that a leader request follows. After one more, it fails with `Busy`.
 pub const LEADER_REDIRECTS_MAX: u32 = 2;
-/// How long a former leader that is still linked may say what became of writes. Later ones wait for that, so that they keep their order.
+/// Time to wait for a former leader that is still linked to report the outcome of writes. Later writes wait during this
+/// time, so that their order is preserved.
 pub const LEADER_REQUEST_GRACE: Duration = Duration::from_millis(250);
-/// Loads in flight per shard: beyond it they wait in the core.
+/// Maximum number of loads (storage read batches) in flight per shard. Further loads wait in the core.
 pub const LOADS_MAX: usize = 256;
-/// Points of one load.
+/// Maximum number of keys in one load.
 pub const LOAD_KEYS_MAX: usize = 4_096;
 
-/// Work mail in flight to one shard: beyond it new work waits at its producer.
+/// Default credit for work messages in flight to one shard. Without credit, new work waits at its producer.
 pub const SHARD_MSG_CREDIT: usize = 8_192;
 
-/// Payload bytes of RECVs without RECVACK per connection: beyond it they are sent untracked.
+// RECV retries
+
+/// Maximum number of payload bytes of RECVs without a RECVACK per connection. Further RECVs are sent without retry
+/// tracking.
 pub const UNACKED_BYTES_MAX: usize = 4 * MIB;
-/// The same of all connections of a shard: beyond it a connection keeps no more than an equal part of this.
+/// Total payload bytes of RECVs without a RECVACK per shard above which each connection is limited to an equal share of
+/// this value.
 pub const UNACKED_TOTAL_BYTES_MAX: usize = 128 * MIB;
-/// RECVs without RECVACK per connection: beyond it they are sent untracked (semantics 5.7.4).
+/// Maximum number of RECVs without a RECVACK per connection. Further RECVs are sent without retry tracking (semantics
+/// 5.7.4).
 pub const UNACKED_MAX: usize = 1_024;
-/// From writing a RECV to writing it again: the minute of semantics 5.7.1, and what the way to the socket may take when a shard is busy,
-/// so that no client sees two within the minute.
+/// Delay before an unacknowledged RECV is sent again.
+///
+/// This is the minute required by semantics 5.7.1, plus a margin for the time that a frame takes to reach the socket on
+/// a busy shard. A client therefore never sees two copies within a minute.
 pub const RECV_RETRY_INTERVAL: Duration = Duration::from_secs(65);
-/// Time until further RECVs are repeated, when many were.
+/// Delay between two batches of RECV retries when many are due at once.
 pub const RECV_RETRY_BATCH_INTERVAL: Duration = Duration::from_millis(50);
-/// Repetitions of a RECV.
+/// Maximum number of retries of one RECV.
 pub const RECV_RETRIES_MAX: u8 = 5;
 
-/// Connections per uid: beyond it the oldest slave connection is closed.
+// Connection limits and presence
+
+/// Maximum number of connections per uid. Above it, the oldest connection of a slave device is closed.
 pub const CONNS_PER_UID: usize = 64;
-/// Connections per shard.
+/// Maximum number of connections per shard.
 pub const CONNS_MAX: usize = 1_000_000;
-/// Connections of a shard that have not authenticated: beyond it the one that has waited longest is closed.
+/// Maximum number of unauthenticated connections per shard. Above it, the oldest one is closed.
 pub const UNAUTHENTICATED_MAX: usize = 20_000;
-/// Connections that one address may open per second at a node, and at once; beyond it they are closed. Generous: thousands of
-/// people may share the address of their provider or of a proxy.
+/// Default number of connections per second that one IP address may open at a node. Further connections are closed.
+///
+/// The limit is generous because thousands of users may share the address of their provider or of a proxy.
 pub const ADDRESS_CONNECTS_PER_SECOND: u32 = 10_000;
+/// Default number of connections that one IP address may open at a node in a single burst.
 pub const ADDRESS_CONNECT_BURST: u32 = 20_000;
-/// Connections of one address that have not authenticated, at a node: beyond it the one that has waited longest is closed.
+/// Default maximum number of unauthenticated connections of one IP address at a node. Above it, the oldest one is
+/// closed.
 pub const ADDRESS_UNAUTHENTICATED_MAX: u32 = 10_000;
-/// Logins of a shard whose rows are being read: beyond it the connection is closed, and the client comes back.
+/// Maximum number of logins per shard that are waiting for storage reads. Above it, the connection is closed and the
+/// client reconnects.
 pub const LOGINS_MAX: usize = 16_384;
-/// Connections in one mail of a roll call.
+/// Maximum number of connections in one presence resync message.
 pub const PRESENCE_RESYNC_PAGE: usize = 512;
-/// A slot's new leader waits so long for the roll calls of linked nodes: then it goes on without them.
+/// Time for which a new slot leader waits for the presence resyncs of linked nodes. After it, the leader continues
+/// without them.
 pub const PRESENCE_RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
-/// A roll that its slot did not take is proposed again after this.
+/// Delay before presence watermarks that the slot did not accept are proposed again.
 pub const PRESENCE_WATERMARKS_BACKOFF: Duration = Duration::from_millis(100);
-/// Connections are closed when their node has reached no majority, or no leader of their user's slot, for so long.
+/// Time after which connections are closed if their node cannot reach a quorum, or the leader of their user's slot.
 pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(5);
-/// These closes are spread over this time, so that other nodes do not get all logins at once.
+/// Time over which the closes after a partition are spread, so that the other nodes do not receive all logins at once.
 pub const PARTITION_CLOSE_JITTER: Duration = Duration::from_secs(2);
-/// Wrong logins of one address are answered at once as long as they come no faster than this, at a node.
+/// Sustained rate of failed logins, as an interval, that one IP address may have at a node before the responses are
+/// delayed.
 pub const FAILED_LOGIN_INTERVAL: Duration = Duration::from_secs(1);
-/// So far they may lie ahead of that pace: ten at once are fine. Those beyond wait for their answer.
+/// Time by which failed logins may run ahead of [`FAILED_LOGIN_INTERVAL`]. This allows a burst of ten; the responses to
+/// further failures are delayed.
 pub const FAILED_LOGIN_BURST_WINDOW: Duration = Duration::from_secs(9);
-/// The longest such wait. Clients give up after 5 s.
+/// Maximum delay of the response to a failed login. Clients time out after 5 s.
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(4);
-/// Addresses that a shard knows. Those that nothing has to be known of are forgotten as others come; beyond this, new ones are not
-/// counted by address.
+/// Maximum number of IP addresses that a shard tracks. Idle entries are evicted as new ones are added. At the limit,
+/// new addresses are exempt from per-address limits.
 pub const ADDRESSES_MAX: usize = 65_536;
 
-/// Time after which a channel asks again for its participants' membership rows.
+// Channel lifecycle
+
+/// Delay before a channel repeats its request to write the membership rows of its participants.
 pub const MEMBERSHIP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How far the head row's `distributed` may lag in time.
+/// Maximum time by which `distributed` in the stored head row may lag behind the value in memory.
 pub const HEAD_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-/// A channel leader idle this long settles (cluster-and-raft 4.19).
+/// Idle time after which a channel leader quiesces (cluster-and-raft 4.19).
 pub const QUIESCE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A settled channel idle this long leaves memory.
+/// Idle time after which a quiesced channel is evicted from memory.
 pub const EVICT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Channels whose head rows one mail asks another voter for.
+/// Maximum number of channels in one request for another voter's head rows.
 pub const HEAD_REQUEST_CHANNELS_MAX: usize = LOAD_KEYS_MAX / 2;
-/// Such mails whose rows a shard reads at once: beyond it none of their channels counts as settled.
+/// Maximum number of head row requests that a shard serves concurrently. The response to a further request reports none
+/// of its channels as quiesced.
 pub const HEAD_REQUESTS_MAX: usize = 4_096;
-/// A quiet read waits so long for them; then its channel is activated.
+/// Time for which a quiesced read waits for the head rows of other voters. After it, the channel is activated.
 pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Channels that are looked at for one that may leave, when there are as many as there may be.
+/// Maximum number of channels examined to find one to evict when a shard is at [`CHANNELS_MAX`].
 pub const EVICT_SCAN_MAX: usize = 64;
-/// Channels in memory per shard: beyond it idle settled ones are evicted first, then new ones are refused as Busy.
+/// Maximum number of channels in memory per shard. At the limit, idle quiesced channels are evicted; if there are none,
+/// new channels are rejected with `Busy`.
 pub const CHANNELS_MAX: usize = 200_000;
-/// Users in memory without a connection are dropped at once; with one they stay.
+/// Default size in bytes of a shard's deduplication cache.
 pub const DEDUP_BYTES_MAX: usize = 64 * MIB;
 
-/// Less than this between steady time and the time of day is how they are rounded; more is kept with a message.
+// Clocks and message ids
+
+/// Largest difference in milliseconds between the steady clock and the wall clock that counts as a rounding error. A
+/// larger difference is stored with the message.
 pub const CLOCK_ROUNDING_MS: u64 = 10;
-/// A channel's timestamps wait for a clock that is so far behind its last message. Beyond it a clock was wrong, and they go back.
+/// Maximum time in milliseconds by which the wall clock may be behind a channel's last message while new messages reuse
+/// that message's timestamp. With a larger difference, one of the clocks was wrong, and timestamps go backward.
 pub const CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1_000;
-/// Length of a reserved block of message ids (semantics 4.9.1).
+/// Length in milliseconds of one reserved block of message ids (semantics 4.9.1).
 pub const ID_BLOCK_MS: u64 = 1_000;
-/// A follower of a slot that its leader does not hear for so long stands still, though its link be open (cluster-and-raft 4.20): what
-/// it leads gets another leader.
+
+// Slots
+
+/// Time without contact after which a slot leader considers a follower stalled, even if its link is open
+/// (cluster-and-raft 4.20). The channels that this follower leads then get another leader.
 pub const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Entries a slot keeps in its log behind the applied one (cluster-and-raft 4.15).
+/// Number of applied entries that a slot retains in its log (cluster-and-raft 4.15).
 pub const SLOT_LOG_SUFFIX: u64 = 10_000;
-/// Bytes that a slot reads at once when it begins, of its log or of its dirty channels: the rest comes with the next page.
+/// Maximum size in bytes of one page when a starting slot reads its log or its dirty channels.
 pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
-/// Entries that a slot keeps for members that lack them: who lacks more begins at a snapshot.
+/// Maximum number of entries that a slot retains for lagging replicas. A replica that lags further needs a snapshot.
 pub const SLOT_LOG_MAX: u64 = 50_000;
-/// So many times as much is kept for a member that was sent a snapshot, until it has caught up.
+/// Multiplier of the retained log length for a replica that was sent a snapshot and has not caught up yet.
 pub const SNAPSHOT_CATCH_UP_FACTOR: u64 = 20;
-/// Bytes of a snapshot's chunk, unless it is one row.
+/// Maximum size in bytes of a snapshot chunk. A chunk always has at least one row.
 pub const SNAPSHOT_CHUNK_BYTES: usize = MIB / 2;
-/// Rows of a chunk.
+/// Maximum number of rows in a snapshot chunk.
 pub const SNAPSHOT_CHUNK_ROWS: u32 = 4_096;
-/// Snapshots that a shard sends at once; other followers wait.
+/// Maximum number of snapshots that a shard sends concurrently. Other followers wait.
 pub const SNAPSHOTS_OUT_MAX: usize = 2;
-/// A snapshot that nobody asks for is given up after this, and another follower may have one.
+/// Time without a chunk request after which an outgoing snapshot is abandoned, so that another follower can get one.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Rows that were overwritten while a snapshot of them is sent. More: it is given up, and the follower begins another one.
+/// Maximum number of bytes of preimages (old values of rows overwritten while a snapshot is being sent). Above it, the
+/// snapshot is abandoned and the follower starts a new one.
 pub const SNAPSHOT_PREIMAGE_BYTES_MAX: usize = 16 * MIB;
-/// Rounds of confirmation that a slot has under way: later reads gather for the next one.
+/// Maximum number of leadership confirmation rounds in flight per slot. Later reads are batched into the next round.
 pub const CONFIRM_ROUNDS_MAX: usize = 4;
-/// Keys one slot command may read.
+/// Maximum number of keys that one slot command may read.
 pub const READ_SET_MAX: usize = 4_096;
-/// A read of a slot that the store could not answer is tried again after this.
+/// Delay before a failed storage read is retried.
 pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Clean rows a slot overlay keeps.
+/// Maximum number of clean rows that a slot's overlay caches.
 pub const OVERLAY_ROWS_MAX: usize = 4_096;
-/// Bytes of a row that it keeps although nothing needs it.
+/// Maximum size in bytes of a row that the overlay caches while the row is neither pinned nor dirty.
 pub const OVERLAY_ROW_BYTES_MAX: usize = KIB;
 
-/// Ids, types and keys of message events, in bytes: beyond it Invalid.
+// Message events and streams
+
+/// Maximum length in bytes of the id, type or key of a message event. A longer one is rejected as `Invalid`.
 pub const EVENT_NAME_MAX: usize = 255;
-/// The payload of one, as JSON text: beyond it Invalid.
+/// Maximum size in bytes of an event's JSON payload. A larger one is rejected as `Invalid`.
 pub const EVENT_PAYLOAD_MAX: usize = 256 * KIB;
-/// The error text of one: beyond it Invalid.
+/// Maximum length in bytes of an event's error text. A longer one is rejected as `Invalid`.
 pub const EVENT_ERROR_MAX: usize = KIB;
-/// What the lanes of a message add up to, stored or in memory: beyond it an event is refused.
+/// Maximum total size in bytes of the lane snapshots of one message, stored or in memory. An event that exceeds it is
+/// rejected.
 pub const EVENT_SNAPSHOT_BYTES_MAX: usize = 512 * KIB;
-/// Lanes of a message, that of its end aside: an event that would begin another one is refused.
+/// Maximum number of lanes per message, not counting the lane that finishes the message. An event that would open
+/// another lane is rejected.
 pub const EVENT_LANES_MAX: usize = 64;
-/// Events of a message that are known when they are repeated (semantics 7.4.3).
+/// Number of recent event ids per message that are retained to detect duplicates (semantics 7.4.3).
 pub const EVENT_IDS_MAX: usize = 256;
-/// The same of deltas, which are in memory only, for each lane.
+/// Number of recent delta ids per lane that are retained to detect duplicates. Deltas are held only in memory.
 pub const DELTA_IDS_MAX: usize = 64;
-/// Messages of a shard with text in memory: beyond it deltas that would begin another one are refused (semantics 7.3.2).
+/// Maximum number of messages per shard with stream text in memory. A delta that would start another stream is rejected
+/// (semantics 7.3.2).
 pub const STREAMS_MAX: usize = 50_000;
-/// Bytes of that text: beyond it deltas are refused.
+/// Maximum number of bytes of stream text in memory per shard. Above it, deltas are rejected.
 pub const STREAM_BYTES_MAX: usize = 64 * MIB;
-/// Text that nothing was added to for so long goes; who adds to it later, or ends it, is told to send it again.
+/// Time without a delta after which stream text is dropped. A caller that later appends to the stream or ends it is
+/// asked to send the text again.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time between two looks for such text.
+/// Interval between two scans for idle streams.
 pub const STREAM_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// Events that wait behind one of the same message that is being stored: beyond it Busy.
+/// Maximum number of events queued behind an event of the same message that is being stored. Further events are
+/// rejected with `Busy`.
 pub const STREAM_QUEUE_MAX: usize = 256;
-/// Messages whose events are read at once for a sync; others of the same answer follow.
+/// Maximum number of messages whose event rows a sync reads in one page.
 pub const EVENT_ROWS_PAGE: usize = 64;
-/// Rows of `/message/eventsync` when the caller gives no limit, and at most.
+/// Number of rows that `/message/eventsync` returns if the caller gives no limit.
 pub const EVENTS_DEFAULT: u32 = 200;
+/// Maximum number of rows that `/message/eventsync` returns.
 pub const EVENTS_MAX: u32 = 2_000;
 
-/// Messages of one sync answer.
+// API calls
+
+/// Maximum number of messages in one sync response.
 pub const SYNC_MESSAGES_MAX: i64 = 10_000;
-/// The same when the caller gives none.
+/// Number of messages in a sync response if the caller gives no limit.
 pub const SYNC_MESSAGES_DEFAULT: i64 = 100;
-/// Bytes of one sync answer: the page ends earlier, with more = 1.
+/// Maximum size in bytes of one sync response. At the limit, the page ends early with `more` = 1.
 pub const SYNC_BYTES_MAX: u32 = 16 * 1024 * 1024;
-/// Messages named by one call that are read at once; the others follow while the answer has room.
+/// Maximum number of messages that a lookup call reads in one page. Further pages are read until the response is full.
 pub const FIND_PAGE: usize = 32;
-/// Messages whose lifetime is over are passed over in pages of so many bytes.
+/// Size in bytes of the pages in which a read skips expired messages.
 pub const SCAN_PAGE_BYTES: u32 = MIB as u32;
-/// Messages per conversation of one answer.
+/// Maximum number of messages per conversation in one response.
 pub const CONVERSATION_MESSAGES_MAX: i64 = 1_000;
-/// Bytes of all messages of a list of conversations: each has its part for its older ones, and its newest comes in any case.
+/// Byte budget for all messages in a conversation list.
+///
+/// Each conversation gets an equal share for its older messages. Its newest message is always included.
 pub const CONVERSATION_BYTES_MAX: usize = 32 * MIB;
-/// The same of the newest ones alone: beyond it the conversations with the newest messages come, or the call is refused if it named them.
+/// Maximum total size in bytes of the newest messages in a conversation list.
+///
+/// Above it, only the most recent conversations are returned. A call that lists its conversations explicitly is
+/// rejected instead.
 pub const CONVERSATION_NEWEST_BYTES: usize = 64 * MIB;
-/// Uids of one change of a channel's list: beyond it the call is refused; changes may follow each other.
+/// Maximum number of uids in one change to a channel's list. A larger call is rejected; the caller can split it into
+/// several calls.
 pub const LIST_CHANGE_MAX: usize = 100_000;
-/// Uids of one slot command.
+/// Maximum number of uids in one slot command.
 pub const COMMAND_UIDS_MAX: usize = 1_000;
-/// Changes of lists whose membership rows are being recorded, per shard; others wait on disk.
+/// Maximum number of outbox entries (list changes whose membership rows are being written) in flight per shard. The
+/// others wait on disk.
 pub const OUTBOX_IN_FLIGHT_MAX: usize = 64;
-/// Such changes read at once when a slot begins to be led.
+/// Maximum number of outbox entries that a new slot leader reads in one page.
 pub const OUTBOX_PAGE: u32 = 256;
+/// Maximum size in bytes of one page of outbox entries, or of rows of an obsolete list.
 pub const OUTBOX_PAGE_BYTES: u32 = 8 * MIB as u32;
-/// Rows that a slot refused to record are asked for again within this.
+/// Maximum delay before membership rows that a slot rejected are requested again.
 pub const OUTBOX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Rows of a list that came to its end, and go at once: between two such steps others read and write.
+/// Maximum number of rows of an obsolete list that are removed in one step. Other reads and writes run between the
+/// steps.
 pub const SWEEP_ROWS: u32 = 256;
-/// A call waits so long for membership rows; they follow in any case.
+/// Maximum time that an API call waits for membership rows to be written. The rows are still written after the call has
+/// returned.
 pub const OUTBOX_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Uids of one page of a list that is read by a call.
+/// Maximum number of uids in one page of a list that an API call reads.
 pub const LIST_PAGE_MAX: u32 = 10_000;
-/// Channels of a user that are searched at once.
+/// Maximum number of a user's channels that one search covers.
 pub const READABLE_CHANNELS_MAX: usize = 100_000;
-/// System accounts: beyond it Invalid.
+/// Maximum number of system accounts. A call that adds more is rejected as `Invalid`.
 pub const SYSTEM_UIDS_MAX: usize = 10_000;
-/// Uids of one question who is online.
+/// Maximum number of uids in one online status query.
 pub const ONLINE_UIDS_MAX: usize = 10_000;
-/// Messages of different senders under one client_msg_no that are looked at.
+/// Maximum number of messages that a lookup examines for one `client_msg_no`. Different senders may use the same value.
 pub const SAME_CLIENT_MSG_NO_MAX: u32 = 16;
-/// Messages named by one call.
+/// Maximum number of messages that one lookup call may name.
 pub const FIND_MESSAGES_MAX: usize = 1_000;
-/// Users for whom one message of a channel is: beyond it Invalid. Each is a row of the index.
+/// Maximum number of users in the audience of one message. A larger audience is rejected as `Invalid`. Each user takes
+/// one index row.
 pub const AUDIENCE_MAX: usize = 1_000;
-/// Such rows that are read at once, and bytes in which so many have room whatever the uid.
+/// Maximum number of audience index rows in one read.
 pub const AUDIENCE_PAGE: u32 = 1_024;
+/// Byte limit of one read of the audience index. [`AUDIENCE_PAGE`] rows fit even with uids of maximum length.
 pub const AUDIENCE_PAGE_BYTES: u32 = AUDIENCE_PAGE * (UID_MAX as u32 + 32);
-/// Hidden messages in a row that are read along with those around them; more are skipped by another load.
+/// Maximum number of consecutive hidden messages that are read together with the messages around them. A longer run is
+/// skipped with a separate load.
 pub const HIDDEN_READ_MAX: u32 = 16;
-/// Users of one batch of messages.
+/// Maximum number of recipients of one batch send.
 pub const SEND_BATCH_MAX: usize = 1_000;
-/// Messages that one call imports: half of what a channel queues.
+/// Maximum number of messages in one import call. This is half of [`CHANNEL_QUEUE_MAX`].
 pub const IMPORT_MESSAGES_MAX: usize = 500;
-/// Their payloads together.
+/// Maximum total size in bytes of the payloads in one import call.
 pub const IMPORT_BYTES_MAX: usize = 4 * MIB;
-/// How far the clock of the server that they come from may be ahead.
+/// Maximum time in milliseconds by which the clock of the source server of an import may be ahead.
 pub const IMPORT_CLOCK_SKEW_MAX_MS: u64 = 5_000;
-/// Messages per channel of /conversation/syncByChannels when the caller gives none.
+/// Number of messages per channel that `/conversation/syncByChannels` returns if the caller gives no count.
 pub const SYNC_BY_CHANNELS_MESSAGES_DEFAULT: i64 = 15;
-/// Commands of one /message/sync when the caller gives no limit, and at most.
+/// Number of commands that `/message/sync` returns if the caller gives no limit.
 pub const COMMANDS_DEFAULT: u32 = 200;
+/// Maximum number of commands that `/message/sync` returns.
 pub const COMMANDS_MAX: u32 = 10_000;
-/// Channels of which one /message/sync hands out commands: those of the others are handed out again after the acknowledgement.
+/// Maximum number of channels for which one `/message/sync` records the returned commands. Commands of further channels
+/// are returned again after the acknowledgment.
 pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
-/// Conversations of one answer: of more, those with the newest messages.
+/// Maximum number of conversations in one response. If the user has more, the most recent ones are returned.
 pub const CONVERSATIONS_MAX: u32 = 10_000;
-/// Conversations that pages may come after: beyond it they are empty.
+/// Maximum offset of a page of conversations. Pages beyond it are empty.
 pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
-/// Rows of a user, or system accounts, that are read at once; further pages follow.
+/// Maximum number of a user's rows, or of system accounts, that are read in one page.
 pub const ROWS_PAGE: u32 = 2_048;
-/// Channels that a call reads at once: others of its channels wait.
+/// Maximum number of channels that one API call reads concurrently. Its other channels wait.
 pub const CALL_READS_MAX: usize = 256;
-/// The same while it knows nothing of how much a channel brings.
+/// Number of channels that an API call reads concurrently before it knows how many bytes a channel returns.
 pub const CALL_READS_INITIAL: usize = 16;
-/// Bytes that its reads may bring at once, if none brings more than the largest so far.
+/// Byte budget for the concurrent reads of one API call, assuming that no read is larger than the largest so far.
 pub const CALL_READS_BYTES: usize = 16 * MIB;
-/// Bytes of commands that are read of one channel at once.
+/// Maximum number of bytes of commands in one read of one channel.
 pub const COMMAND_READ_BYTES: u32 = MIB as u32;
 
-/// Largest RECV: setting, seven texts' lengths, ids, and the base64 of the padded ciphertext.
+/// Upper bound in bytes for a RECV frame without its payload: the setting byte, seven strings with their lengths, and
+/// the ids. The payload is the base64 of the padded ciphertext.
 pub const RECV_OVERHEAD_MAX: usize = 64 * KIB;
 
-/// Bytes under way to one shard of a peer, per class (cluster-and-raft 4.21). They bound what a receiver that lags has to keep.
-/// Control never fills it: idle groups use some 100 bytes a beat, a fence of 10,000 channels 1 MiB.
+// Links between nodes
+
+/// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21).
+///
+/// The windows bound how much a slow peer has to buffer. Control traffic never fills this one: idle groups use about
+/// 100 bytes per heartbeat, and a fence of 10,000 channels uses 1 MiB.
 pub const LINK_CONTROL_WINDOW: usize = 4 * MIB;
-/// Two frames, so that one is on the wire while the other is handled: 800 MB/s at 10 ms there and back.
+/// Flow control window in bytes for Data frames to one shard of a peer.
+///
+/// It holds two frames, so one can be in transit while the other is processed. This allows 800 MB/s at a round-trip
+/// time of 10 ms.
 pub const LINK_DATA_WINDOW: usize = 8 * MIB;
-/// Snapshots may be slow: one item is under way while the next is read.
+/// Flow control window in bytes for Bulk frames to one shard of a peer. Snapshots may be slow, so one item in flight
+/// while the next is read is enough.
 pub const LINK_BULK_WINDOW: usize = 2 * MIB;
-/// Bytes waiting for credit, estimated. Control beyond it: the link is broken and reset. There is room for a word from every channel of a
-/// shard, because what they all say at once they would say again on the next link.
+/// Maximum estimated number of Control bytes waiting for credit. Above it, the link counts as broken and is reset.
+///
+/// The queue fits one message from every channel of a shard. With a smaller queue, a burst from all channels would
+/// overflow the next link too.
 pub const LINK_CONTROL_QUEUE_MAX: usize = CHANNELS_MAX * 256;
-/// The same for Data: the oldest are dropped. Its producers have one answer under way per group and follower.
+/// Maximum estimated number of Data bytes waiting for credit. Above it, the oldest items are dropped. Leaders have only
+/// one response in flight per group and follower.
 pub const LINK_DATA_QUEUE_MAX: usize = 16 * MIB;
-/// From so much data that waits for credit on, groups give that peer nothing more; below half of it they go on (4.21).
+/// Number of Data bytes waiting for credit at which Raft groups stop sending to that peer. They resume below half of
+/// this value (cluster-and-raft 4.21).
 pub const LINK_DATA_PAUSE_BYTES: usize = 4 * MIB;
-/// The same for Bulk: the oldest are dropped.
+/// Maximum estimated number of Bulk bytes waiting for credit. Above it, the oldest items are dropped.
 pub const LINK_BULK_QUEUE_MAX: usize = 4 * MIB;
-/// No item is added to a frame that is longer.
+/// Frame size in bytes at which no more items are added to a frame.
 pub const LINK_FRAME_BYTES: usize = 4 * MIB;
-/// One item, encoded: beyond it dropped. A fetch (1 MiB, or one entry) and its header fit, a snapshot's chunk must.
+/// Maximum encoded size in bytes of one item. A larger item is dropped.
+///
+/// A fetch response (1 MiB, or one entry) fits with its header. A snapshot chunk must fit too.
 pub const LINK_ITEM_MAX: usize = 3 * MIB / 2;
-/// Control credit that the packed beats and fetches of one step may need: below it they wait.
+/// Control credit in bytes that the packed heartbeats and fetches of one step may need. With less credit, they wait.
 pub const LINK_PACK_BYTES: usize = 256 * KIB;
-/// Nothing was credited for this long although something waits: the link is broken and reset.
+/// Time without new credit, while items are waiting, after which a link counts as broken and is reset.
 pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of a channel's id in a peer's message: beyond it the frame is refused.
+/// Maximum length in bytes of a channel id in a peer's message. A frame with a longer id is rejected.
 pub const LINK_CHANNEL_ID_MAX: usize = 512;
-/// Bytes of mail without a receipt, from all shards of a node to all shards of a peer. Each pair of shards has an equal share.
+/// Maximum number of unacknowledged bytes of shard messages from all shards of a node to all shards of a peer. Each
+/// pair of shards gets an equal share.
 pub const SHARD_LINK_WINDOW: usize = 16 * MIB;
-/// Bytes of mail in one frame: what is longer travels in parts.
+/// Maximum number of bytes of shard messages in one frame. A larger batch is sent in fragments.
 pub const SHARD_LINK_FRAGMENT_BYTES: usize = MIB;
-/// Bytes of one class of a shard's work that wait for a peer's window. Each shard there has an equal share; beyond it it has no credit.
+/// Maximum number of bytes per work class that a shard queues for one peer. Each shard of the peer gets an equal share.
+/// When its share is full, that shard has no credit.
 pub const SHARD_LINK_WORK_BYTES: usize = 16 * MIB;
-/// A question to a leader, or its answer, is refused if more than this would then wait for a peer.
+/// Maximum number of bytes queued for a peer after adding a leader request or its response. A request or response that
+/// would exceed it is rejected.
 pub const SHARD_LINK_REQUEST_BYTES: usize = 112 * MIB;
-/// One of at most this length never is: it may say what became of a write.
+/// Size in bytes up to which a request or response is exempt from [`SHARD_LINK_REQUEST_BYTES`], because it may report
+/// the outcome of a write.
 pub const SHARD_MSG_SMALL_BYTES: usize = KIB;
-/// Bytes of all mail of a shard that wait for a peer, and of a peer's parts that wait for their last: beyond it the link is reset.
+/// Maximum number of bytes of all shard messages that a shard queues for a peer. The same limit applies to a peer's
+/// fragments that wait for reassembly. Above it, the link is reset.
 pub const SHARD_LINK_QUEUE_MAX: usize = 256 * MIB;
-/// Mail was sent, and no receipt came for this long: the link is reset.
+/// Time without an acknowledgment of sent shard messages after which the link is reset.
 pub const SHARD_LINK_STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A receipt waits this long for mail that it can ride with.
+/// Maximum time that an acknowledgment waits to be piggybacked on an outgoing shard message.
 pub const SHARD_LINK_ACK_DELAY: Duration = Duration::from_millis(200);
-/// Credit for far work does the same for this long.
+/// Maximum time that credit for a remote shard waits to be piggybacked on an outgoing shard message.
 pub const SHARD_LINK_CREDIT_DELAY: Duration = Duration::from_millis(20);
-/// A process whose link was reset counts as running for this long without a new one.
+/// Time for which a peer process still counts as running after its link was reset and no new link is up.
 pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);
-/// A delivery is not written again if it is one of the last so many of its bundle.
+/// Number of preceding deliveries in a batch that are searched for a duplicate. A duplicate is not encoded again.
 pub const SHARD_LINK_DEDUP_WINDOW: usize = 4 * PUSH_ENTRIES_MAX;
-/// Enums within enums in a peer's mail: beyond it the link is reset.
+/// Maximum nesting depth of enums in a shard message from a peer. A deeper message resets the link.
 pub const SHARD_MSG_DEPTH_MAX: usize = 32;
-/// The same of the bytes of a uid or another name that becomes part of a row. The edges allow far less.
+/// Maximum length in bytes of a uid or other name in a shard message from a peer, if the name becomes part of a row. A
+/// longer name resets the link. Clients and the HTTP API are limited to far less.
 pub const SHARD_MSG_NAME_MAX: usize = 4 * KIB;
-/// The same of the credit that one mail gives back.
+/// Maximum credit that one shard message from a peer may return. A larger amount resets the link.
 pub const SHARD_MSG_CREDIT_RETURN_MAX: usize = 128 * SHARD_MSG_CREDIT;
 
-/// Items of one call to a receiver that takes several, unless the operator says otherwise (docs/guide/hooks.md); the same for the next five.
+// Hooks and interceptors (docs/guide/hooks.md)
+
+/// Default maximum number of items in one call to a receiver that accepts batches.
 pub const HOOK_BATCH: u32 = 100;
-/// Calls of one shard that are under way to a receiver that takes one item at a time.
+/// Default maximum number of calls in flight per shard to a receiver that accepts one item per call.
 pub const HOOK_CONCURRENCY: u32 = 16;
-/// A call without an answer has failed after this.
+/// Default time after which a hook call without a response counts as failed.
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pauses after failures grow up to this.
+/// Default upper bound of the backoff after failed hook calls.
 pub const HOOK_BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// What fails when it is older than this becomes a dead letter.
+/// Default age above which an item that fails becomes a dead letter.
 pub const HOOK_RETRY_AGE_MAX: Duration = Duration::from_secs(86_400);
-/// Stored messages gather for so long when others were told of just before; operators may choose up to `HEAD_FLUSH_INTERVAL`.
+/// Default time for which stored messages are batched if other messages were reported just before. Operators can
+/// configure up to [`HEAD_FLUSH_INTERVAL`].
 pub const HOOK_BATCH_DELAY: Duration = Duration::from_millis(500);
-/// A shard with n times so many channels that gather, and n times so many messages a second, gathers n times as long, up to the third.
+/// Number of batching channels per step of the batch delay's scale factor.
+///
+/// The delay is multiplied by n if a shard has n times this many batching channels and also n times
+/// [`HOOK_BATCH_SCALE_RATE`] messages per second.
 pub const HOOK_BATCH_SCALE_CHANNELS: usize = 100;
+/// Number of messages per second per step of the batch delay's scale factor. See [`HOOK_BATCH_SCALE_CHANNELS`].
 pub const HOOK_BATCH_SCALE_RATE: usize = 1_000;
+/// Maximum factor by which the batch delay grows on a busy shard.
 pub const HOOK_BATCH_SCALE_MAX: usize = 5;
-/// In such a round the channels that record together have about so many messages: fewer make calls that are half empty.
+/// Target number of messages in one slice of a scaled batching round. The channels of a slice record their hook tasks
+/// together. Smaller slices would lead to half-empty calls.
 pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
-/// What has no time to lose gathers for so long: who is offline, what was accepted, a call that is not full.
+/// Short batching delay for urgent work: offline recipients, records of accepted items, and calls that are not full.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
-/// After a call of at least `HOOK_BATCH` stored messages, one of fewer waits for so long. A full call mostly ends in the middle
-/// of a channel's messages, whose rest would make a call of its own; and a call costs as much as a hundred messages in it.
+/// Delay of a partial batch after a call with at least [`HOOK_BATCH`] stored messages.
+///
+/// A full call usually ends in the middle of a channel's messages, and the remainder would otherwise need its own call.
+/// The overhead of one call equals the cost of about a hundred messages.
 pub const HOOK_PARTIAL_BATCH_DELAY: Duration = Duration::from_millis(50);
-/// Connections that came and went gather for so long.
+/// Time for which online status changes are batched.
 pub const STATUS_BATCH_DELAY: Duration = Duration::from_millis(100);
-/// The pause after the first failure; each further one doubles it.
+/// Backoff after the first failed hook call. Each further failure doubles it.
 pub const HOOK_BACKOFF_MIN: Duration = Duration::from_millis(25);
-/// An item that failed alone waits for so long, and twice as long after each strike.
+/// Initial backoff of a poison candidate, that is, an item that failed in a call of its own. Each counted failure
+/// doubles it.
 pub const HOOK_POISON_BACKOFF: Duration = Duration::from_millis(250);
-/// Failures alone, each after the receiver accepted something else, that make a dead letter.
+/// Number of failures after which a poison candidate becomes a dead letter. A failure counts only if the receiver
+/// accepted another item since the previous one.
 pub const HOOK_POISON_FAILURES_MAX: u8 = 5;
-/// A process tries for so long before it believes that a horizon is over: the receiver may be starting, too.
+/// Time after startup during which no item is abandoned for exceeding the max retry age, because the receiver may be
+/// starting too.
 pub const HOOK_STARTUP_GRACE: Duration = Duration::from_secs(600);
-/// Other shards hear at most this often that a receiver accepts.
+/// Minimum interval between two notifications to other shards that a receiver is healthy.
 pub const HOOK_HEALTHY_REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes of the items of one call, which has one at least. As JSON they stay below the 4 MiB that servers of gRPC take.
+/// Maximum total size in bytes of the items in one hook call. A call always has at least one item.
+///
+/// Encoded as JSON, a call stays below the 4 MiB that gRPC servers accept.
 pub const HOOK_CALL_BYTES: usize = MIB;
-/// Reads for one feed that are under way at a shard, and the bytes of one.
+/// Maximum number of log reads in flight per feed and shard.
 pub const HOOK_READS_MAX: usize = 64;
+/// Maximum size in bytes of one log read for a feed.
 pub const HOOK_READ_BYTES: u32 = 256 * KIB as u32;
-/// Bytes of a feed's items in memory from which on no more are read.
+/// Number of bytes of a feed's items in memory at which no more items are read.
 pub const HOOK_ITEMS_BYTES: usize = 8 * MIB;
-/// Debts of one feed in the memory of a shard, where each `HOOK_TASK_UNIT_BYTES` of a row count as one more; others wait on disk.
+/// Maximum number of hook tasks in memory per feed and shard. The others wait on disk. Large tasks count more than
+/// once; see [`HOOK_TASK_UNIT_BYTES`].
 pub const HOOK_TASKS_MAX: usize = 32_768;
+/// Number of row bytes for which a hook task counts as one extra task toward [`HOOK_TASKS_MAX`].
 pub const HOOK_TASK_UNIT_BYTES: usize = 256;
-/// Rows of hooks that are read at once, or changed by one command; and their bytes, beyond one row.
+/// Maximum number of hook rows in one read, or changed by one slot command.
 pub const HOOK_ROWS: usize = 512;
+/// Maximum size in bytes of the hook rows in one read or slot command. At least one row is always included.
 pub const HOOK_ROWS_BYTES: usize = 512 * KIB;
-/// Channels that record their debts in one turn, unless that would take more than half of `HOOK_BATCH_DELAY` for all.
+/// Number of channels that record their hook tasks in one turn. More are used if all channels together would otherwise
+/// take longer than half of [`HOOK_BATCH_DELAY`].
 pub const HOOK_CHANNELS_PER_TURN: usize = 32;
-/// The newest rows of its logs that a shard with feeds keeps in memory, and their bytes.
+/// Maximum number of recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_ROWS: usize = 131_072;
+/// Maximum total size in bytes of the recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_BYTES: usize = 32 * MIB;
-/// Recipients that one `msg.offline` names.
+/// Maximum number of recipients in one `msg.offline` event.
 pub const OFFLINE_RECIPIENTS_MAX: usize = 512;
-/// Such lists that a channel has not recorded yet: beyond it its pushes wait for the disk.
+/// Maximum number of unrecorded offline recipient lists per channel. At the limit, the channel's pushes wait until the
+/// lists are stored.
 pub const OFFLINE_LISTS_MAX: usize = 1_024;
-/// Status lines of one user that wait for a receiver. Beyond it the oldest goes of which a later one has the device flag.
+/// Maximum number of status lines of one user that wait for a receiver. Above it, the oldest line that is superseded by
+/// a later line with the same device flag is dropped.
 pub const STATUS_LINES_MAX: usize = 1_024;
-/// For so long it is tried to tell who was offline for a message that is not stored; and the bytes of those of a feed at a shard.
+/// Time for which the `msg.offline` event of a transient message is retried.
 pub const HOOK_TRANSIENT_RETRY_AGE_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of bytes of items for transient messages per feed and shard. Further items are dropped.
 pub const HOOK_TRANSIENT_BYTES_MAX: usize = 16 * MIB;
-/// Of the text that says why a call failed.
+/// Length in bytes to which the error text of a failed hook call is truncated.
 pub const HOOK_ERROR_MAX: usize = 512;
-/// All checkers together have so long for one message.
+/// Total time that all interceptors together have for one message.
 pub const INTERCEPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Messages of a shard that wait for checkers, and their bytes: beyond it they are refused with RateLimit.
+/// Maximum number of messages per shard that wait for interceptors. Further messages are rejected with `RateLimit`.
 pub const INTERCEPT_QUEUE_MAX: usize = 8_192;
+/// Maximum number of payload bytes per shard that wait for interceptors. Further messages are rejected with
+/// `RateLimit`.
 pub const INTERCEPT_QUEUE_BYTES_MAX: usize = 64 * MIB;
-/// Of one sender: those that checkers are asked about at once, those that wait in one channel, and the part of the shard's room (one in so many).
+/// Maximum number of one sender's messages that a shard sends to interceptors concurrently. See also
+/// [`intercept_concurrency`].
 pub const INTERCEPT_CONCURRENCY: usize = 64;
+/// Maximum number of one sender's messages that wait for interceptors in one channel.
 pub const INTERCEPT_PER_CHANNEL_MAX: usize = PENDING_ACKS_MAX;
+/// Divisor that gives one sender's share of [`INTERCEPT_QUEUE_MAX`] and [`INTERCEPT_QUEUE_BYTES_MAX`].
 pub const INTERCEPT_SENDER_DIVISOR: usize = 4;
-/// `INTERCEPT_CONCURRENCY` in a process of so many shards. All of them together take at most half of the 512 calls that a receiver is given at once.
+/// Returns [`INTERCEPT_CONCURRENCY`] scaled down for a process with `shards` shards.
+///
+/// Across all shards, one sender then uses at most half of the 512 concurrent calls that a receiver is allowed.
 #[must_use]
 pub const fn intercept_concurrency(shards: u8) -> usize {
     if shards <= 4 { INTERCEPT_CONCURRENCY } else { 4 * INTERCEPT_CONCURRENCY / shards as usize }
 }
-/// Calls in a row whose time ran out while a checker answered nothing: its circuit breaker opens, and lets one through after each pause.
+/// Number of consecutive timeouts after which an interceptor's circuit breaker opens. A timeout counts only if the
+/// interceptor responded to no other call in the meantime.
 pub const BREAKER_FAILURES: u8 = 5;
+/// Time after which an open circuit breaker lets one probe call through.
 pub const BREAKER_COOLDOWN: Duration = Duration::from_secs(2);
 
 const _: () = {
     use wukong_proto::peer::{FRAME_MAX, PACK_ROWS_MAX};
-    assert!(LINK_ITEM_MAX + 64 * KIB <= LINK_BULK_WINDOW, "every item fits an empty window");
+    assert!(LINK_ITEM_MAX + 64 * KIB <= LINK_BULK_WINDOW, "every item must fit in an empty window");
     assert!(LINK_FRAME_BYTES + LINK_ITEM_MAX + LINK_PACK_BYTES <= FRAME_MAX);
     assert!(LINK_FRAME_BYTES <= LINK_DATA_WINDOW && LINK_CONTROL_WINDOW >= 2 * LINK_PACK_BYTES);
     assert!(
         SHARD_LINK_FRAGMENT_BYTES + KIB <= FRAME_MAX
             && SHARD_LINK_ACK_DELAY.as_millis() * 10 <= SHARD_LINK_STALL_TIMEOUT.as_millis()
     );
-    // A fetch row takes at most 97 bytes, and both packs may be full.
+    // A fetch row takes at most 97 bytes, and both the heartbeat pack and the fetch pack may be full.
     assert!(2 * (PACK_ROWS_MAX * (97 + 1) + KIB) <= LINK_PACK_BYTES);
     assert!(APPEND_BYTES_MAX + 256 * KIB <= LINK_ITEM_MAX);
-    // What a message's events make of a row, and of an entry with all their snapshots, is no longer than other entries.
+    // A message's events row, or an entry with all of its lane snapshots, must not be larger than any other entry.
     let names =
         (EVENT_LANES_MAX + 1) * (4 * EVENT_NAME_MAX + EVENT_ERROR_MAX + 64) + EVENT_IDS_MAX * (EVENT_NAME_MAX + 16);
     assert!(EVENT_SNAPSHOT_BYTES_MAX + names <= APPEND_BYTES_MAX);
@@ -700,7 +911,8 @@ const _: () = {
     let ciphertext = 16 * (PAYLOAD_MAX / 16 + 1);
     assert!(4 * ciphertext.div_ceil(3) + RECV_OVERHEAD_MAX <= wukong_proto::FRAME_BODY_MAX);
     assert!(PAYLOAD_MAX < INBOUND_BYTES_MAX && INBOUND_BYTES_MAX < OUTBOUND_BYTES_MAX);
-    // What is on its way when a connection begins to lag has room: a quarter of that, and a page of as much or of one message.
+    // Output that is in flight when a connection starts lagging must fit: a catch-up page (a quarter of the threshold)
+    // and one encoded message of maximum size.
     assert!(
         OUTBOUND_LAGGING_BYTES + OUTBOUND_LAGGING_BYTES / 4 + 3 * PAYLOAD_MAX / 2 + RECV_OVERHEAD_MAX
             < OUTBOUND_BYTES_MAX
@@ -709,20 +921,20 @@ const _: () = {
     assert!(PAYLOAD_MAX + AUDIENCE_MAX * (UID_MAX + 2) + 4 * KIB < APPEND_BYTES_MAX);
     assert!(APPEND_ENTRIES_MAX >= CHANNEL_QUEUE_MAX);
     assert!(PENDING_ACKS_MAX < CHANNEL_QUEUE_MAX);
-    // The limits of the whole shard bound the addresses that cannot be forgotten.
+    // An address with unauthenticated connections cannot be evicted, so all such addresses must fit in the table.
     assert!(UNAUTHENTICATED_MAX < ADDRESSES_MAX);
-    // A CONNECT with the longest fields fits; its other fields take less than 80 bytes.
+    // A CONNECT with the longest token, device id and uid must fit. Its other fields take less than 80 bytes.
     assert!(TOKEN_MAX + DEVICE_ID_MAX + UID_MAX + 80 <= UNAUTHENTICATED_BYTES_MAX);
-    assert!(IDLE_TIMEOUT.as_secs() >= 150, "clients ping every 120 s at the slowest");
+    assert!(IDLE_TIMEOUT.as_secs() >= 150, "the idle timeout must exceed the slowest client ping interval (120 s)");
     assert!(CALL_TIMEOUT.as_secs() >= SEND_TIMEOUT.as_secs());
     assert!(LOAD_KEYS_MAX >= READ_SET_MAX);
     assert!(3 * DELETE_PAGE <= READ_SET_MAX);
-    // Each of two clocks may be off by two in a hundred.
+    // The lease margins must allow for a drift of 2% in each of the two clocks.
     assert!(LEASE_EXPIRY.as_millis() * 98 >= LEASE_DURATION.as_millis() * 102);
     assert!(
         LEASE_EXPIRY_AFTER_ELECTION.as_millis() * 98
             >= (LEASE_QUORUM_TIMEOUT.as_millis() + LEASE_DURATION.as_millis()) * 102
     );
-    // A person channel's composed id is two uids and an `@`.
+    // The composed id of a person channel consists of two uids and an `@`.
     assert!(2 * UID_MAX < CHANNEL_ID_MAX);
 };

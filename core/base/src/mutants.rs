@@ -1,402 +1,413 @@
-//! Planted bugs for `make mutants`: each breaks one rule, and the simulator must notice.
-//! Without the feature `mutants` every question below is answered `false` at compile time.
+//! Deliberate bugs (mutants) for `make mutants`. Each mutant breaks one rule, and the simulator must detect it.
 //!
-//! A planted bug stands on lines of its own: the code without them is what it would be if there were no bugs. They have two forms.
+//! Without the `mutants` feature, every check for a mutant is `false` at compile time.
+//!
+//! A mutant must be written on its own lines, so that deleting these lines leaves the correct code. Two forms are
+//! allowed:
 //!
 //! ```text
+//! // Form 1: replace a value. Computing the wrong value must be cheap and must never panic.
 //! let keep = record.is_new();
-//! let keep = ctx.mutate(Mutant::X, keep, true);  a value is wrong; to make the wrong one costs next to nothing, and never panics
+//! let keep = ctx.mutate(Mutant::X, keep, true);
 //!
-//! if ctx.mutant(Mutant::Y) {                     something else happens, or something more; there is no `else`
+//! // Form 2: do something different or additional. An `else` branch is not allowed.
+//! if ctx.mutant(Mutant::Y) {
 //!     return;
 //! }
 //! ```
 //!
-//! A replica asks its `config`, a channel's controller itself. `make tidy` fails on any other form.
+//! A Raft replica calls the equivalent methods on its `config`, and a channel's controller calls them on itself.
+//! `make tidy` rejects any other form.
 //!
-//! A bug that is in none of the lists below is too rare for seeds, and has a test in `core/tests/core/cluster/`.
+//! A mutant that is in none of the lists below shows up too rarely in random simulation runs. It has a dedicated test
+//! in `core/tests/core/cluster/` instead.
 
-/// A planted bug. The simulator names the invariant that must catch each (docs/internals/simulation.md).
+/// A deliberate bug in a shard. Each variant describes the wrong behavior.
+///
+/// The simulator names the invariant that must detect each mutant (docs/internals/simulation.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
-    /// An append counts as durable when its Persist starts.
+    /// An append counts as durable as soon as its write starts.
     AckOnPersistStart,
-    /// The waiters of a batch are completed by the batch before it.
+    /// The waiters of a write batch are completed when the previous batch completes.
     WaitersCompletedByPreviousBatch,
-    /// Dedup rows of the log are not consulted: after a restart, or eviction, a resend is new.
+    /// Stored deduplication rows are not consulted, so a resend after a restart or an eviction counts as a new message.
     DedupTailNotRebuilt,
-    /// A key absent from the LRU counts as never seen.
+    /// A miss in the deduplication cache is treated as a new message.
     DedupCacheMissTreatedAsNew,
-    /// A reactivated channel starts at the head row's end and forgets the tail above it.
+    /// A reactivated channel resumes at the end recorded in its head row and ignores later log entries.
     SeqReusedAfterRestart,
-    /// Message ids are used without a reserved block.
+    /// Message ids are allocated without regard to the block that the previous process reserved.
     IdBlockNotReserved,
-    /// An event that parks forgets that it owes an ack.
+    /// A SEND that waits for a deduplication lookup never gets a SENDACK.
     SendackDroppedOnPark,
-    /// The connection that sent a message receives it too.
+    /// The connection that sent a message also receives it.
     RecvToOrigin,
-    /// A person's `whitelist_only` holds only where the server asks for allow lists anyway.
+    /// A user's `whitelist_only` flag applies only if allow lists are enabled globally.
     WhitelistOnlyNeedsGlobalSetting,
-    /// A message with `check` passes although its sender is banned.
+    /// An API message with `check` is accepted although its sender is banned.
     CheckedSendIgnoresBan,
-    /// A message with an audience is pushed together with one for everybody before it.
+    /// A message with an audience is pushed to all members, together with a preceding message that has no audience.
     AudienceMessagePushedToAll,
-    /// The head row learns of a message with an audience only when it is written anyway.
+    /// A message with an audience does not trigger a write of the head row.
     AudienceHeadWriteDelayed,
-    /// Events of a message with an audience go to all members.
+    /// The events of a message with an audience are sent to all members.
     EventsIgnoreAudience,
-    /// Behind the first page of the index nothing counts as hidden.
+    /// Only the first page of the audience index is read, so later messages never count as hidden.
     AudienceIndexFirstPageOnly,
-    /// Whoever names a message that is for others is given it.
+    /// A lookup returns a message although the viewer is not in its audience.
     FindReturnsHidden,
-    /// Messages for others are among those that are marked unread.
+    /// Setting the unread count includes messages that are hidden from the user.
     SetUnreadCountsHidden,
-    /// What a truncation cuts stays in the index of audiences.
+    /// Log truncation leaves the truncated entries in the audience index.
     TruncateKeepsAudience,
-    /// RECVACK removes nothing.
+    /// A RECVACK does not remove its message from the retry queue.
     RecvackIgnored,
-    /// `distributed` moves when the push is sent, not when it is accepted.
+    /// `distributed` advances when a push is sent instead of when it is accepted.
     DistributedOnSend,
-    /// A push that finds no credit at its target is dropped.
+    /// A push is dropped if its target has no credit.
     PushDroppedWithoutCredit,
-    /// A loaded row is used although a newer one was applied and evicted meanwhile.
+    /// A loaded row is used although a newer version was applied and evicted during the load.
     StaleLoadAfterEviction,
-    /// A question that is declined goes back to the shard that declined it, however often.
+    /// A rejected leader request is resent to the same shard without limit.
     RedirectLoop,
-    /// A node that stops keeps its slots to the end.
+    /// A node shuts down without transferring its slots.
     ShutdownWithoutTransfer,
-    /// A link that was reset for its mail counts as broken, and starts elections.
+    /// A link that was reset because of shard messages counts as lost and triggers elections.
     LinkResetStartsElection,
-    /// A slot's new leader elects all dirty channels at once, and SENDs wait behind them.
+    /// A new slot leader activates all dirty channels at once, which delays SENDs.
     DirtyActivationUnthrottled,
-    /// A slot's new leader takes up only the channels that are dirty on its own disk.
+    /// A new slot leader recovers only the channels that are dirty on its own disk.
     OnlyLocalDirtyChannelsRecovered,
-    /// The key of an entry that a resend found in the log is remembered although the entry is not committed.
+    /// A deduplication key found in the log is cached although its entry is not committed.
     UncommittedDedupKeyCached,
-    /// A channel's leader that does not lead the slot pushes to the members that its own replica of the slot has.
+    /// A channel leader that does not lead the slot pushes to the members in its local replica of the slot.
     NonColocatedLeaderPushes,
-    /// A question whose leader is gone is neither asked again nor refused.
+    /// A leader request whose leader is lost is neither retried nor rejected.
     LeaderRequestLost,
-    /// A leader answers by its tables without a beat.
+    /// A slot leader serves a read without confirming its leadership.
     UnconfirmedRead,
-    /// A write whose outcome is unknown is asked of the next leader.
+    /// A write with an unknown outcome is retried at the next leader.
     UnknownWriteRetried,
-    /// What a truncation cuts stays in the index of keys.
+    /// Log truncation leaves the deduplication rows of the truncated entries.
     TruncateKeepsDedupRows,
-    /// A follower writes no index of keys.
+    /// A follower does not write deduplication rows.
     FollowerIndexMissing,
-    /// A replica that is loaded again does not learn who wrote since its head row.
+    /// A reloaded replica does not rebuild its set of senders from the entries after the head row.
     SendersNotRebuilt,
-    /// Promises of a leader that lost office are kept, and given when their index commits.
+    /// A leader keeps its pending acks after losing leadership, and sends them when any entry commits at their index.
     PendingAckSurvivesLeadershipLoss,
-    /// A change of a send ban reaches connections at other nodes only with their next login.
+    /// A change of a send ban reaches connections on other nodes only at their next login.
     RemoteSendBanDelayed,
-    /// A SEND whose leader is gone is repeated under another `client_msg_no`.
+    /// A SEND whose leader was lost is retried with a different `client_msg_no`.
     ResendChangesClientMsgNo,
     /// A SEND is forwarded twice.
     ForwardTwice,
-    /// SENDs are repeated newest first.
+    /// SENDs are retried in reverse order.
     RetriesOutOfOrder,
-    /// A SEND is taken although its owner may still repeat one before it that was not.
+    /// A SEND is accepted although an earlier SEND was not accepted and may still be retried.
     SendAcceptedAfterGap,
-    /// What waits behind a SEND that got RateLimit is sent again, round after round.
+    /// SENDs queued behind one that got `RateLimit` are retried again and again.
     RetryLoopAfterRateLimit,
-    /// What was committed before a leader led, and not handed on, is not.
+    /// A new leader does not redeliver messages that were committed but not distributed.
     RedeliverySkipped,
-    /// An owner takes deliveries from a former leader of the user's slot.
+    /// An owner accepts deliveries from a former leader of the user's slot.
     OldAuthorityDelivers,
-    /// A push is accepted before the owners of the connections have it.
+    /// A push is acknowledged before the owners of the target connections have received it.
     AcceptedBeforeOwner,
-    /// While one slot takes nothing, a channel pushes to no other.
+    /// While one slot accepts no pushes, a channel stops pushing to all other slots.
     BlockedSlotStallsAllPushes,
-    /// Pushes do not wait for the roll call.
+    /// Pushes do not wait for the presence resync.
     PushSkipsResyncWait,
-    /// A slot that cannot be sent a push at once never gets it.
+    /// A push that cannot be sent to a slot immediately is never sent to that slot.
     DeferredPushLost,
-    /// Only what begins an epoch brings a follower into memory.
+    /// An evicted follower is reloaded only by a message that starts a new epoch.
     EvictedFollowerNotReloaded,
-    /// A replica that is loaded again numbers its fetches from 1.
+    /// A reloaded replica numbers its fetches from 1 again.
     FetchSeqResetOnReload,
-    /// Keys of entries that others made committed are looked up among what is durable here.
+    /// A deduplication lookup reads only locally durable entries and misses committed entries that are not durable yet.
     CommitTreatedAsDurable,
-    /// A slot's snapshot has rows that are newer than its base.
+    /// A slot snapshot contains rows that are newer than its base position.
     SnapshotNewerThanBase,
-    /// Of a slot's snapshot only the first chunk is kept.
+    /// Only the first chunk of a slot snapshot is stored.
     SnapshotFirstChunkOnly,
-    /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/store/tests/store/bootstrap.rs` hunts it.
+    /// The bootstrap node assumes that every joining node has made its join promise.
+    ///
+    /// No shards exist during bootstrap, so `core/store/tests/store/bootstrap.rs` detects this mutant.
     BootstrapWithoutJoinPromise,
-    /// A later leader of the cluster's slot stores its settings as a new revision.
+    /// A later leader of the cluster slot stores its own settings as a new revision.
     NewLeaderOverwritesSettings,
-    /// The cluster's slot reaches its voters alone.
+    /// The cluster slot is replicated only to its voters, not to its learners.
     ClusterSlotSkipsLearners,
-    /// A node serves whatever the cluster has stored.
+    /// A node serves without checking its configuration against the stored cluster state.
     ServesWithoutAdmission,
-    /// A replica goes on with the log that it has when its channel was made anew (M30).
+    /// A replica keeps using its old log after the channel was deleted and recreated (M30).
     OldGenerationLogReused,
-    /// A change is answered although a node that has not forgotten still holds a lease.
+    /// A change is acknowledged while a node that has not invalidated its cache still holds a lease.
     ChangeAckedBeforeLeaseExpiry,
-    /// A new leader of a slot does not wait for the leases of the one before.
+    /// A new slot leader does not wait for the leases of the previous leader to expire.
     NewLeaderSkipsLeaseWait,
-    /// The lease of a pair of nodes counts from the arrival of the answer.
+    /// A lease between two nodes starts when the response arrives instead of when the request was sent.
     NodeLeaseStartsAtResponse,
-    /// Settled rows are read although no majority has the same.
+    /// A quiesced read is served although no quorum has the same head row.
     QuiescedReadWithoutQuorum,
-    /// A node goes by its own rows of a channel that an earlier process of it led.
+    /// After a restart, a node trusts its local rows of a channel that its previous incarnation led.
     StaleLocalReadAfterRestart,
-    /// Settled channels that differ are not woken.
+    /// Anti-entropy does not wake quiesced channels that differ between replicas.
     AntiEntropySkipped,
-    /// Membership rows that are owed count as recorded when they are proposed.
+    /// The membership rows of an outbox entry count as written as soon as they are proposed.
     OutboxCompletedBeforeCommit,
-    /// Clearing the unread count may move a read position back.
+    /// Clearing the unread count can move the read cursor backward.
     ClearUnreadRewindsCursor,
-    /// Acknowledging commands moves every cursor to the highest seq of all channels.
+    /// Acknowledging commands moves the cursor of every channel to the highest seq among all channels.
     CommandAckUsesGlobalMaxSeq,
-    /// A login kicks connections of every device flag.
+    /// A login kicks the user's other connections regardless of their device flag.
     KickIgnoresDeviceFlag,
-    /// What is known of a channel's senders outlives a change of its lists.
+    /// A channel's sender cache is not invalidated when its lists change.
     SenderCacheNotInvalidated,
-    /// A command is stored among the messages of its channel.
+    /// A command is stored in the channel's chat log instead of its command channel.
     CommandInChatLog,
-    /// Who receives is not asked again when members leave.
+    /// A channel's recipient cache is not invalidated when members leave.
     RecipientCacheNotInvalidated,
-    /// The last member of a page is not pushed to when there are more.
+    /// A push skips the last member of each page except the final one.
     MemberPageSkipsLast,
-    /// Own messages count as unread.
+    /// A user's own messages count as unread.
     UnreadCountsOwn,
-    /// Messages whose lifetime is over are read.
+    /// Reads return expired messages.
     ExpiredServed,
-    /// Commands are taken by channels that are disbanded.
+    /// A disbanded channel accepts commands.
     DisbandedChannelAcceptsCommands,
-    /// Members are not looked for on the deny list.
+    /// The deny list is not checked for members.
     DenyListIgnoredForMembers,
-    /// Who joins, or joins again, is told that nothing was there before.
+    /// A user who joins or rejoins a channel is recorded as if the channel had no earlier messages.
     JoinIgnoresLastSeq,
-    /// The last of a batch is not sent to, and not named.
+    /// A batch send skips its last recipient without reporting a failure.
     BatchSendSkipsLast,
-    /// What asks not to be stored is.
+    /// A transient (`no_persist`) message is stored.
     TransientMessageStored,
-    /// The first part of a list that takes another one's place takes it already.
+    /// A list replacement takes effect after its first command instead of its last.
     ListReplaceNotAtomic,
-    /// Who gets their first command has taken it.
+    /// The first command for a user is recorded as already acknowledged.
     FirstCommandSkipped,
-    /// A change of a user's record does not reach those who are online.
+    /// A change of a user's send ban does not reach the user's open connections.
     SendBanStale,
-    /// What a person's lists say of a sender is not asked again.
+    /// The cached contact check of a sender is not invalidated when the recipient's lists change.
     ContactCacheNotInvalidated,
-    /// Signing out leaves the token.
+    /// Logging out does not clear the token.
     LogoutKeepsToken,
-    /// A conversation that was deleted shows what it held.
+    /// A deleted conversation shows the messages from before its deletion.
     DeletedConversationShowsHistory,
     /// Only the shard of slot 0 learns of new system accounts.
     SystemUidsReachOneShard,
-    /// A channel in memory goes on appending although space is low.
+    /// A channel in memory keeps appending although disk space is low.
     LowSpaceIgnored,
-    /// What a lagging connection is given later begins one message late.
+    /// Catch-up for a lagging connection skips the first missed message.
     CatchUpSkipsFirst,
-    /// What is pushed meanwhile overtakes it.
+    /// A new push overtakes the missed messages of a connection that is catching up.
     PushOvertakesCatchUp,
-    /// Nobody notices that a lagging connection has room again.
+    /// Catch-up does not start when the output buffer of a lagging connection drains.
     CatchUpNotStartedOnDrain,
-    /// Messages are written to a connection however much waits for it.
+    /// Messages are written to a connection regardless of the size of its output buffer.
     LaggingThresholdIgnored,
-    /// A process that stops does not write down what it handed on.
+    /// Shutdown does not flush the head rows, which record the distributed messages.
     HeadsNotFlushedOnShutdown,
-    /// Whose list of members another one took the place of goes on reading.
+    /// Former members can still read a channel after its member list was replaced.
     FormerMembersRead,
-    /// Nobody is told that a user is beyond their limits.
+    /// Connections are not throttled when their user exceeds a rate limit.
     RateLimitIgnored,
-    /// A pause that has lasted as long as it may at once never ends.
+    /// A rate limit pause that has reached its maximum length never ends.
     RateLimitPauseNeverEnds,
-    /// Word to slow down that comes when a pause has run out ends it, and its connection is not run again.
+    /// A throttle notification that arrives after a pause has expired removes the pause without resuming the
+    /// connection.
     RateLimitResumeLost,
-    /// No connection is closed because of what waits for all of them.
+    /// The limit on the total size of all output buffers is not enforced.
     OutputBufferUnbounded,
-    /// An event that is repeated is another one.
+    /// A duplicate event is applied as a new event.
     EventAppliedTwice,
-    /// A delta that is repeated is added again.
+    /// A duplicate delta is appended again.
     DeltaAddedTwice,
-    /// Deltas are taken behind the end of their lane.
+    /// Deltas are accepted after their lane has ended.
     DeltaAcceptedAfterLaneEnd,
-    /// A lane whose text is lost ends with an empty one.
+    /// A lane whose text was lost ends with an empty snapshot.
     LostLaneStoredAsEmpty,
-    /// The first delta of a lane is answered before the lane is known to be open.
+    /// The first delta of a lane is acknowledged before the lane is known to be open.
     DeltaAckedBeforeLaneCheck,
-    /// Of a user's rows only the first page is read.
+    /// Only the first page of a user's rows is read.
     UserRowsFirstPageOnly,
-    /// Whoever claims to be the manager is.
+    /// A login as the manager succeeds with any token.
     ManagerNotAuthenticated,
-    /// A visitor's token is asked for by the device that it was given to, and by no other.
+    /// A visitor who has a token can log in without it by using a different device flag.
     VisitorTokenOptional,
-    /// The bytes of a SEND that is refused count as unanswered.
+    /// The bytes of a rejected SEND still count as pending.
     RejectedSendBytesLeak,
-    /// Whoever had too much unanswered is not listened to when there is room again.
+    /// A connection that was paused at the pending ack limit is never resumed.
     FullConnectionNotResumed,
-    /// What is written in the turn in which a connection closes is lost.
+    /// Output that is queued in the turn in which a connection closes is lost.
     OutputLostOnClose,
-    /// Whoever has to go has no time to hear it.
+    /// A kicked connection is closed immediately, before the client can read the DISCONNECT.
     KickSkipsCloseDelay,
-    /// Of those who wait for a message id one goes on when there are some.
+    /// Only one of the connections that wait for a message id is woken when ids become available.
     OnlyOneIdWaiterWoken,
-    /// What a connection sent beyond a batch is decoded when more comes.
+    /// Buffered frames beyond one batch are not decoded until more bytes arrive.
     BufferedFramesNotDecoded,
-    /// Who hangs up during the login counts as a stranger of their address for ever.
+    /// A connection that closes during its login counts toward its address's unauthenticated connections forever.
     UnauthenticatedCountLeak,
-    /// A login is finished although its client has gone.
+    /// A login completes although its connection has closed.
     LoginCompletesAfterClose,
-    /// A new leader reports the connections that it finds as ended, and then as new.
+    /// A new slot leader reports existing connections as offline and then as online again.
     StatusFlapsOnFailover,
-    /// A new leader is told of no connections.
+    /// A presence resync reports no connections to the new slot leader.
     PresenceResyncSkipped,
-    /// Of connections that exclude each other a rebuilt registry keeps the older.
+    /// A rebuilt registry keeps the older of two mutually exclusive connections.
     OlderLoginWins,
-    /// A connection that a registry went on without is registered again as if it had missed nothing.
+    /// A connection that was missing from an earlier registry is registered again as if it had missed no messages.
     PresenceWatermarksIgnored,
-    /// A login is judged by a leader that no majority has confirmed.
+    /// A slot leader checks a login without confirming its leadership.
     UnconfirmedToken,
-    /// A node that is cut off keeps its clients.
+    /// A partitioned node keeps its clients connected.
     PartitionedNodeKeepsClients,
-    /// Of a connection's SENDs that waited, only the first goes on.
+    /// Only the first of a connection's queued SENDs is processed.
     UserQueueStalls,
-    /// What a connection had not acknowledged that was kicked counts on.
+    /// The unacknowledged RECV bytes of a kicked connection still count toward the shard's total.
     UnackedBytesLeakOnKick,
-    /// The timer for repetitions is not armed when one connection alone waits for one.
+    /// The RECV retry timer is not armed if exactly one connection is waiting for a retry.
     RecvRetryTimerNotArmed,
-    /// Whoever missed a page of messages whose lifetime is over is given nothing more.
+    /// Catch-up stops at a page in which all messages have expired.
     CatchUpStopsAtExpired,
-    /// A row that a login could not read is kept in memory for ever.
+    /// A row that a login failed to read stays pinned in memory forever.
     UnreadableLoginRowLeak,
-    /// A look-up of message keys that fails counts as under way.
+    /// A failed deduplication lookup still counts as in flight.
     FailedDedupLookupLeak,
-    /// The key of a message that is refused counts as on its way.
+    /// The deduplication key of a rejected message stays pending.
     RejectedDedupKeyLeak,
-    /// Bytes of messages that a channel refuses because it cannot serve count as waiting.
+    /// The bytes of messages that a channel rejects because it cannot serve still count as queued.
     ReadyBytesLeak,
-    /// A repetition of what is in the log and not committed yet is looked at once, and forgotten.
+    /// A duplicate of an uncommitted message is checked once and then dropped without an ack.
     UncommittedDuplicateLost,
-    /// What one append cannot take waits for the next message.
+    /// Messages that do not fit in one append batch wait until the next message arrives.
     AppendRemainderStalls,
-    /// A read that the store cannot answer is forgotten.
+    /// A read that fails with an IO error gets no response.
     FailedReadGetsNoResponse,
-    /// Of messages that are named only the first page is looked for.
+    /// A lookup reads only the first page of the requested messages.
     FindFirstPageOnly,
-    /// Members that could not be read are not read again.
+    /// A failed read of the member list is not retried.
     FailedMemberReadNotRetried,
-    /// A page of recipients for which there is no credit is passed over.
+    /// A page of recipients is skipped if there is no credit for it.
     PageLostWithoutCredit,
-    /// Of what was not handed on before a crash each page begins one message late.
+    /// Redelivery after a crash skips the first message of each page.
     RedeliveryPageSkipsFirst,
-    /// A question about a person that came too early is not asked again.
+    /// A contact check that has to be retried later is never retried.
     ContactCheckNotRetried,
-    /// A stop leaves out the first channel behind a batch.
+    /// The shutdown flush skips the first channel after each batch.
     ShutdownFlushSkipsChannel,
-    /// The last message of a page is told without what became of it.
+    /// The last message of a page is returned without its event summary.
     EventsPageSkipsLast,
-    /// The room of text that nobody adds to any more is not given back.
+    /// The bytes of a removed stream still count toward the shard's total.
     StreamBytesLeak,
-    /// Nobody looks again for text that nobody adds to.
+    /// The timer that removes idle streams is not rearmed.
     IdleStreamNotSwept,
-    /// Of the rows that a slot owes after a start only the first page is read.
+    /// Only the first page of a slot's outbox is read after a start.
     OutboxFirstPageOnly,
-    /// A list that goes is forgotten when its rows cannot be read.
+    /// The removal of an obsolete list is abandoned if its rows cannot be read.
     SweepAbandonedOnReadError,
-    /// Of channels that may owe something the first one of each further page is left out.
+    /// Paging through the dirty channels skips one channel at each page boundary.
     DirtyPageSkipsFirst,
-    /// The timer of calls is armed by those that come, and not for those that are left.
+    /// The call timeout timer is armed when a call arrives, but not rearmed for the remaining calls.
     CallTimerNotRearmed,
-    /// Between two commands of a change of a list one uid is left out.
+    /// A list change skips one uid between two slot commands.
     ListEditSkipsOne,
-    /// Pages of conversations behind the first one begin one too late.
+    /// Each page of conversations after the first starts one conversation too late.
     ConversationsPageSkipsFirst,
-    /// Whoever asks who is online is told what the first shard says.
+    /// An online status query returns after the response of the first shard.
     OnlineQueryFirstShardOnly,
-    /// Of the system accounts those of the last page count.
+    /// Only the last page of system accounts is retained.
     SystemUidsLastPageOnly,
-    /// The credit of a push to people who are not there is not given back.
+    /// The credit of a push whose recipients are all offline is not returned.
     OfflinePushCreditLeak,
-    /// A load that fails counts as under way.
+    /// A failed load still counts as in flight.
     FailedLoadLeak,
-    /// A stop closes connections whose SENDs are not answered.
+    /// Shutdown closes connections that still have SENDs without a SENDACK.
     ShutdownDropsPendingAcks,
-    /// A channel stops when what it has to hand on after a crash cannot be read at the first try.
+    /// A channel stops if the first read of its redelivery backlog fails.
     RedeliveryReadErrorStopsChannel,
-    /// The credit of a snapshot's chunks is never given back.
+    /// The credit for snapshot chunks is never returned.
     BulkCreditLeak,
-    /// Mail for a process that is over goes to the one that its node has now.
+    /// A shard message for a terminated process is delivered to the node's current process.
     ShardMsgToWrongIncarnation,
-    /// Credit for work that was under way when a link ended is still missing on the next one.
+    /// Credit for work that was in flight when a link ended is still missing on the next link.
     CreditLeakOnReconnect,
-    /// Of mail that travels in parts only the last one is kept.
+    /// Only the last fragment of a fragmented shard message is retained.
     FragmentLost,
-    /// What a call carries is recorded as told when the call begins.
+    /// The items of a hook call are recorded as delivered when the call starts.
     HookCursorAdvancedBeforeResult,
-    /// The half of a failed call that is accepted stays owed with the rest.
+    /// When a failed hook call is split, the half that the receiver accepts is retried with the rest.
     AcceptedHookItemsRetried,
-    /// A checker's answer goes to the oldest message that waits for one.
+    /// An interceptor's result is applied to the oldest waiting message instead of its own message.
     VerdictAppliedToWrongMessage,
-    /// The head row says that messages were handed on whose debts are not recorded.
+    /// The head row records messages as distributed before their hook tasks are committed.
     DistributedBeforeHookTasks,
-    /// Nobody remembers how far a log was owed, so its arrears are owed again.
+    /// Feed cursors are not stored, so redelivery after a crash creates duplicate hook tasks.
     HookTasksDuplicatedAfterCrash,
-    /// Failures alone count although the receiver accepts nothing else.
+    /// Failures of a poison candidate count although the receiver accepts no other items either.
     OutageMakesDeadLetters,
-    /// While an item is a suspect, nothing else is told.
+    /// A feed delivers nothing else while it has a poison candidate.
     PoisonBlocksFeed,
-    /// Of the debts on disk only the first page is read.
+    /// Only the first page of the stored hook tasks is read.
     HookTasksFirstPageOnly,
-    /// Connections that ended with an earlier leader are not looked for.
+    /// Connections that closed under a previous slot leader are never reported as offline.
     OnlineAfterCrash,
-    /// The sender of a message is among those who were offline for it.
+    /// The sender of a message is reported as one of its offline recipients.
     SenderReportedOffline,
-    /// A message whose verdict comes first passes earlier ones of its sender.
+    /// A message whose interceptor result arrives first overtakes earlier messages of the same sender.
     InterceptorReordersMessages,
-    /// A resend is compared with the payload that a checker made.
+    /// A resend is compared with the payload that an interceptor produced instead of the original payload.
     ChangedPayloadConflicts,
-    /// A checker whose circuit breaker is open is never asked again.
+    /// An interceptor whose circuit breaker is open is never probed again.
     BreakerNeverCloses,
-    /// What is given up leaves no dead letter.
+    /// An abandoned hook item leaves no dead letter.
     DeadLetterNotStored,
-    /// A channel goes on before its dead letter is recorded.
+    /// A feed continues with a channel's next messages before the channel's dead letter is committed.
     DeadLetterNotAwaited,
-    /// Bots are told of messages before the shard knows which senders are system accounts.
+    /// Bots are notified of messages before the shard knows which senders are system accounts.
     BotsNotifiedBeforeSystemUids,
-    /// A channel in memory does not hear that some of it is deleted.
+    /// A channel in memory is not notified that some of its messages were deleted.
     ActiveChannelShowsDeleted,
-    /// A quiet read does not ask what is deleted.
+    /// A quiesced read ignores deletions.
     QuiescedReadShowsDeleted,
-    /// Whoever names a deleted message is given it.
+    /// A lookup returns deleted messages.
     FindReturnsDeleted,
-    /// Deleted messages between two others are returned with them.
+    /// A range read returns deleted messages that lie between live messages.
     RangeReadReturnsDeleted,
-    /// Deleted messages count towards the limit of a page.
+    /// Deleted messages count toward the limit of a page.
     DeletedCountTowardPageLimit,
-    /// A rule counts deleted messages among those that it keeps.
+    /// A retention rule counts deleted messages among those that it retains.
     DeletedCountAsRetained,
-    /// The rule for all holds also where a channel has its own.
+    /// The default retention rule applies even to channels that have their own rule.
     ChannelRetentionRuleIgnored,
-    /// A clock that jumps ahead makes messages old.
+    /// Message age uses only the wall clock, so a forward clock jump makes messages look old.
     AgeUsesWallClockOnly,
-    /// A message that has not expired when it is looked at is never looked at again.
+    /// A message that has not expired yet when retention examines it is never examined again.
     ExpiryNotRechecked,
-    /// The events of a deleted message stay.
+    /// The events of a deleted message are not deleted.
     EventsOutliveMessage,
-    /// Rows go without their delay.
+    /// Rows are pruned without waiting for the prune delay.
     PruneSkipsDelay,
-    /// A replica prunes, or notes as pruned, what it has not handed on or does not have yet.
+    /// A replica prunes, or records as pruned, messages that it has not distributed or not received yet.
     PruneBeyondDistributed,
-    /// Rows between two deleted messages go with them.
+    /// Pruning removes live rows that lie between two deleted messages.
     PruneRemovesLiveRows,
-    /// A dedup row goes although it names a newer message by now.
+    /// Pruning removes a deduplication row although the row now refers to a newer message.
     PruneRemovesNewerDedupKey,
-    /// A process does not look for what the one before left unpruned.
+    /// Unfinished pruning is not resumed after a restart.
     PruneNotResumedAfterRestart,
-    /// Deletions that come in a snapshot are not pruned.
+    /// Deletions that arrive in a snapshot are never pruned.
     SnapshotNotPruned,
-    /// A follower that lacks pruned messages is given nothing.
+    /// A follower that needs pruned messages receives no tombstones.
     TombstonesNotSent,
 }
 
 impl Mutant {
-    /// Those that worlds of three nodes notice in which messages are deleted.
+    /// The mutants that are detected by three-node simulation runs that delete messages.
     pub const RETENTION: [Self; 17] = [
         Self::ActiveChannelShowsDeleted,
         Self::QuiescedReadShowsDeleted,
@@ -417,7 +428,7 @@ impl Mutant {
         Self::TombstonesNotSent,
     ];
 
-    /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
+    /// The mutants that are detected only with several nodes, except those that the tests in `core/tests/` detect.
     pub const CLUSTER: [Self; 25] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
@@ -446,7 +457,7 @@ impl Mutant {
         Self::FragmentLost,
     ];
 
-    /// Those that one node is enough for.
+    /// The mutants that are detected by single-node simulation runs.
     pub const SINGLE_NODE: [Self; 117] = [
         Self::AckOnPersistStart,
         Self::WaitersCompletedByPreviousBatch,
@@ -568,86 +579,89 @@ impl Mutant {
     ];
 }
 
-/// Planted bugs of replication (cluster-and-raft 4.30); the number is that of its list.
+/// A deliberate bug in replication. Each variant describes the wrong behavior.
+///
+/// The numbers M1 to M39 refer to the list in cluster-and-raft 4.30.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RaftMutant {
-    /// M1: a vote leaves before it is durable.
+    /// M1: A vote is sent before it is durable.
     VoteSentBeforeDurable,
-    /// M2: the vote of an epoch is forgotten.
+    /// M2: A replica forgets its vote and can vote twice in one epoch.
     VoteLost,
-    /// M3: copies are counted without looking at the epoch.
+    /// M3: An entry is committed by counting replicas, regardless of its epoch.
     CommitByCount,
-    /// M4: a position is counted before the logs were compared.
+    /// M4: A follower's position counts toward the quorum before its log is known to match.
     AckBeforeLogMatch,
-    /// M5: learners count.
+    /// M5: Learners count toward the quorum.
     LearnerCounted,
-    /// M6: a follower believes a commit index without knowing that its log matches.
+    /// M6: A follower accepts a commit index without knowing that its log matches the leader's.
     HwUnvalidated,
-    /// M7: divergence is repaired in one round.
+    /// M7: A follower assumes that one truncation round is enough to repair a divergent log.
     SingleRoundRepair,
-    /// M8: the last epoch is not recomputed after a cut.
+    /// M8: The last epoch of the log is not recomputed after a truncation.
     EpochStale,
-    /// M9: of two epochs in one batch only the first is recorded.
+    /// M9: If one batch has two epoch markers, only the first is recorded.
     LostEpoch,
-    /// M10: a leader that hands over goes on writing.
+    /// M10: A leader keeps accepting writes during a handover.
     HandoverKeepsWriting,
-    /// M11: voters are replaced in one step.
+    /// M11: Voters are replaced in one step, without joint consensus.
     JointConsensusSkipped,
-    /// M12: a learner that lags is promoted.
+    /// M12: A learner is promoted before it has caught up.
     EagerPromote,
-    /// M13: a waiter is content with any entry at its index.
+    /// M13: A commit waiter is completed by any entry at its index, regardless of the epoch.
     WaiterByIndex,
-    /// M14: reads are not confirmed.
+    /// M14: Reads are served without confirming leadership.
     ReadUnconfirmed,
-    /// M15: a restarted process leads the epoch it led before.
+    /// M15: A restarted process resumes leadership in the epoch that it led before.
     SameEpochRestart,
-    /// M16: everything in memory counts as durable.
+    /// M16: The whole in-memory log counts as durable.
     LogEndTreatedAsDurable,
-    /// M17: a late completion of overwritten items counts.
+    /// M17: A late write completion for overwritten entries advances the durable position.
     LateCompletion,
-    /// M18: only indexes are compared in elections.
+    /// M18: Elections compare only log indexes and ignore epochs.
     ElectionByIndex,
-    /// M19: the promise of a fence is not durable.
+    /// M19: A fence response is sent before the new epoch is durable.
     PromiseVolatile,
-    /// M19: a leader is assigned without a fence round.
+    /// M19: A leader is assigned without a fence round.
     FenceSkipped,
-    /// M19: a minority of answers ends the fence round.
+    /// M19: A fence round ends with responses from only a minority.
     FenceMinority,
-    /// M20: joint is left before its mark is committed.
+    /// M20: The joint configuration is left before its marker is committed.
     LeaveJointEarly,
-    /// M21: a config is changed before the leader's epoch is committed.
+    /// M21: The configuration is changed before the leader has committed its epoch.
     ConfigBeforeEpochCommitted,
-    /// M22: the lease survives a transfer.
+    /// M22: The leader's lease stays valid after a leadership transfer was requested.
     LeaseAfterTransfer,
-    /// M23: the lease runs from the arrival of the echo.
+    /// M23: The lease starts when the heartbeat ack arrives instead of when the heartbeat was sent.
     LeaseFromArrival,
-    /// M24: a replica that just started votes at once.
+    /// M24: A replica grants votes immediately after it starts.
     NoBootStickiness,
-    /// M25: a leader never checks that it is heard.
+    /// M25: A leader never checks that a quorum is still active.
     NoCheckQuorum,
-    /// M26: a candidate ignores the winner of its epoch.
+    /// M26: A candidate ignores the leader that won its epoch.
     CandidateIgnoresWinner,
-    /// M27: what a transfer stopped is never resumed.
+    /// M27: Proposals that were paused for a handover are never resumed.
     TransferStuck,
-    /// M28: a failed read of the log leaks the fetch credit.
+    /// M28: A failed log read leaks the follower's fetch credit.
     CreditLeak,
-    /// M29: a removed voter is not served its removal.
+    /// M29: A removed voter is not sent the entry that removes it.
     RemovedNotServed,
-    /// M30: a channel that was made anew shares its predecessor's log.
+    /// M30: A recreated channel shares the log of its previous generation.
     GenerationShared,
-    /// M31: a snapshot below the commit index is installed.
+    /// M31: A snapshot below the commit index is installed.
     SnapshotBelowHw,
-    /// M34: settled while an append is not durable.
+    /// M34: A group quiesces while an append is not durable yet.
     QuiesceBeforeDurable,
-    /// M35: the return of a node wakes everything.
+    /// M35: A node that comes back up wakes all quiesced groups, even those that are up to date.
     WakeStorm,
-    /// M38: a failed sync is taken for a good one.
+    /// M38: A failed sync is treated as successful.
     SyncErrorIgnored,
-    /// M39: the higher epoch of a refused pre-vote is ignored.
+    /// M39: The higher epoch in a rejected pre-vote is ignored.
     PreVoteRefusalIgnored,
 }
 
 impl RaftMutant {
+    /// All replication mutants, in declaration order.
     pub const ALL: [Self; 37] = [
         Self::VoteSentBeforeDurable,
         Self::VoteLost,

@@ -1,17 +1,19 @@
-//! How much is read, written or begun at once where more may follow. Results do not depend on any of it: whoever uses a page sees to what
-//! is behind it. So the simulator draws pages of two, in which every list, log and queue has an end within an end.
+//! Page and batch sizes for work that is done in several steps.
+//!
+//! Results must not depend on these sizes: code that processes one page is responsible for continuing with the next. To
+//! test this, the simulator uses sizes as small as two, so that every list, log and queue crosses page boundaries.
 
 use crate::limits;
 use serde::{Deserialize, Serialize};
 
 macro_rules! page_sizes {
     ($($(#[$doc:meta])* $name:ident = $default:expr,)*) => {
-        /// See the module. Each is at least 1.
+        /// The page and batch sizes of a shard. Each size is at least 1. The defaults come from [`limits`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub struct PageSizes { $($(#[$doc])* pub $name: u32,)* }
 
         impl PageSizes {
-            /// All of them of this size.
+            /// Returns a value in which every size is `size`.
             #[must_use]
             pub const fn all(size: u32) -> Self {
                 Self { $($name: size,)* }
@@ -27,74 +29,80 @@ macro_rules! page_sizes {
 }
 
 page_sizes! {
-    /// Rows of a user, or system accounts, that are read at once.
+    /// Rows of a user, or system accounts, per read.
     rows = limits::ROWS_PAGE,
-    /// Members of a channel that are kept in memory, and read at once.
+    /// Channel members per read. This is also the largest member list that is cached.
     members = limits::MEMBERS_PAGE,
-    /// Entries of a channel's log that are read at once.
+    /// Entries per read of a channel log.
     log = limits::LOG_PAGE,
-    /// Entries of one append, and of one answer to a follower.
+    /// Entries per append batch, and per response to a follower.
     append = limits::APPEND_ENTRIES_MAX,
-    /// Messages of one push.
+    /// Messages per push.
     push = limits::PUSH_ENTRIES_MAX,
-    /// Entries of a channel between two head rows.
+    /// Entries between two writes of a channel's head row.
     head = limits::HEAD_INTERVAL_ENTRIES,
-    /// Events that are taken from one queue before the next one runs.
+    /// Events processed from one queue before the next queue runs.
     drain = limits::DRAIN_EVENTS_MAX,
-    /// Messages that are read for a lagging connection at once.
+    /// Missed messages per catch-up read for a lagging connection.
     catch_up = limits::CATCH_UP_PAGE,
-    /// Messages named by a call that are read at once.
+    /// Messages per read of a lookup call.
     find = limits::FIND_PAGE,
-    /// Messages whose events are read at once.
+    /// Messages whose event rows are read together.
     events = limits::EVENT_ROWS_PAGE,
-    /// Bytes in which messages whose lifetime is over are passed over; a page has one message at least.
+    /// Bytes per read when expired messages are skipped. A page always has at least one message.
     scan_bytes = limits::SCAN_PAGE_BYTES,
-    /// Index rows of messages with an audience that are read at once, and hidden messages that are read along between two others.
+    /// Audience index rows per read.
     audience = limits::AUDIENCE_PAGE,
+    /// Consecutive hidden messages that are read together with the messages around them.
     hidden = limits::HIDDEN_READ_MAX,
-    /// Channels that a call reads at once, and the same while it knows nothing of how much a channel brings.
+    /// Channels that one API call reads concurrently.
     call_reads = limits::CALL_READS_MAX,
+    /// Channels that one API call reads concurrently before it knows how many bytes a channel returns.
     call_reads_initial = limits::CALL_READS_INITIAL,
-    /// Channels that one user opens at once.
+    /// Channels that one user may be opening concurrently.
     channel_opens = limits::CHANNEL_OPENS_PER_USER,
-    /// Senders of a channel whose rights are remembered.
+    /// Senders per channel whose permissions are cached.
     senders = limits::SENDER_CACHE_MAX,
-    /// Loads of message keys that a channel waits for at once.
+    /// Deduplication lookups in flight per channel.
     parked = limits::PARKED_LOADS_MAX,
-    /// Loads of the shard that are under way at once, and points of one.
+    /// Loads in flight per shard.
     loads = limits::LOADS_MAX,
+    /// Keys per load.
     load_keys = limits::LOAD_KEYS_MAX,
-    /// Uids of one command about a list.
+    /// Uids per slot command that changes a list.
     command_uids = limits::COMMAND_UIDS_MAX,
-    /// Entries of a slot's log that are read at once when it begins.
+    /// Entries per read of a slot log while the slot is loading.
     slot_log = limits::SLOT_LOG_PAGE,
-    /// Channels that may owe something, and are read at once when a slot begins to be led.
+    /// Dirty channels per read by a new slot leader.
     dirty = limits::DIRTY_PAGE,
-    /// Changes of lists that are read at once then, and those whose membership rows are being recorded.
+    /// Outbox entries per read by a new slot leader.
     outbox = limits::OUTBOX_PAGE,
+    /// Outbox entries in flight per shard.
     outbox_in_flight = limits::OUTBOX_IN_FLIGHT_MAX,
-    /// Rows of a list that came to its end, and go at once.
+    /// Rows of an obsolete list removed per step.
     sweep = limits::SWEEP_ROWS,
-    /// Rows of a deleted log that go at once.
+    /// Rows of a deleted log purged per step.
     purge = limits::PURGE_ROWS,
-    /// Messages or rows that one step of a deletion looks at.
+    /// Messages or rows examined per deletion step.
     delete = limits::DELETE_PAGE,
-    /// Channels that a stop brings to rest in one write.
+    /// Channels per write batch of the shutdown flush.
     shutdown_flush = limits::SHUTDOWN_FLUSH_BATCH,
-    /// Head rows that are read at once to compare settled channels, and rows of one answer about them.
+    /// Head rows per anti-entropy read.
     anti_entropy = limits::ANTI_ENTROPY_PAGE,
+    /// Rows per anti-entropy response.
     anti_entropy_rows = limits::ANTI_ENTROPY_RESPONSE_ROWS,
-    /// Rows of hooks that are read or changed at once, and debts of a feed that are in memory.
+    /// Hook rows per read or slot command.
     hook_rows = limits::HOOK_ROWS,
+    /// Hook tasks in memory per feed.
     hook_tasks = limits::HOOK_TASKS_MAX,
-    /// Channels that record their debts at once, unless there are very many.
+    /// Channels that record their hook tasks in one turn. More are used if very many channels are waiting.
     hook_channels = limits::HOOK_CHANNELS_PER_TURN,
-    /// Rows that a shard keeps in memory for its feeds.
+    /// Recently appended log rows that a shard caches for its feeds.
     recent_cache = limits::RECENT_CACHE_ROWS,
-    /// Logs of channels that are read at once for followers that lag.
+    /// Concurrent channel log reads for lagging followers.
     log_reads = limits::LOG_READS_MAX,
-    /// Channels that hear at once that a node is back.
+    /// Channels notified per batch when a peer comes back up.
     peer_up = limits::PEER_UP_PAGE,
-    /// Rows of a slot's snapshot that go at once.
+    /// Rows per chunk of a slot snapshot.
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,
 }

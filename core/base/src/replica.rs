@@ -4,40 +4,53 @@ use crate::ids::{Epoch, Incarnation, NodeId, StoreId};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Who leads, or the absence of a leader (cluster-and-raft 4.18).
+/// The identity of a replica: a node together with its data directory (cluster-and-raft 4.18).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replica {
+    /// The node that hosts the replica.
     pub node: NodeId,
+    /// The data directory that holds the replica. A node with a new directory is a different replica.
     pub store: StoreId,
 }
 
-/// Assignment of a channel group, slot of the channel (cluster-and-raft 4.18).
+/// The leader and members of a channel's Raft group. The channel's slot stores this row (cluster-and-raft 4.18).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
+    /// The generation of the channel. It increases when a deleted channel is recreated.
     pub generation: u64,
+    /// The current epoch of the group.
     pub epoch: Epoch,
+    /// The version of the membership. It increases with each change of voters or learners.
     pub config_version: u64,
-    /// None while Electing.
+    /// The assigned leader and the incarnation of its process, or `None` during an election.
     pub leader: Option<(Replica, Incarnation)>,
+    /// The voters. During a joint configuration, these are the new voters.
     pub voters: Vec<Replica>,
+    /// The old voters during a joint configuration. Empty otherwise.
     pub voters_out: Vec<Replica>,
+    /// The replicas that copy the log but do not vote.
     pub learners: Vec<Replica>,
+    /// The seq up to which the log no longer has to be retained. It is stored but not used yet.
     pub retention_floor: u64,
-    /// A tombstone keeps the generation: whatever is of it, or of an older one, is void.
+    /// Whether the channel is deleted. The row then remains as a tombstone, and all data of this generation and of
+    /// older ones is stale.
     pub deleted: bool,
-    /// How far the logs of deleted generations went, at most. A new generation begins at 1 all the same (S80).
+    /// An upper bound for the last seq in the logs of deleted generations. A new generation still starts at seq 1
+    /// (cluster-and-raft S80).
     pub last_seq: u64,
-    /// This generation has a row of `Deletions`. Links do not carry this: each node reads it in its own slot.
+    /// Whether this generation has a `Deletions` row. The flag is not sent over links; each node reads it from its own
+    /// replica of the slot.
     pub has_deletions: bool,
 }
 
 impl Assignment {
+    /// Returns `true` if `r` is a voter, an outgoing voter or a learner.
     #[must_use]
     pub fn is_member(&self, r: Replica) -> bool {
         self.voters.contains(&r) || self.voters_out.contains(&r) || self.learners.contains(&r)
     }
 
-    /// The newest generation that is void.
+    /// Returns the newest generation whose data is stale.
     #[must_use]
     pub const fn last_stale_generation(&self) -> u64 {
         if self.deleted { self.generation } else { self.generation.saturating_sub(1) }

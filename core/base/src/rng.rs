@@ -1,12 +1,16 @@
-//! Randomness is an input: ChaCha streams forked by name from the shard's seed.
+//! Deterministic random numbers for the core.
+//!
+//! The core has no source of entropy. It receives a [`Seed`] as input and forks named ChaCha streams from it.
 
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-/// The two roots a shard is given. `keys` makes secrets and is never recorded in clear; `jitter` spreads timers.
+/// The two root seeds of a shard.
 #[derive(Clone)]
 pub struct Seed {
+    /// The seed for secrets, such as session keys. It is never recorded in plaintext.
     pub keys: [u8; 32],
+    /// The seed for values that are not key material, such as timer jitter and hash seeds.
     pub jitter: [u8; 32],
 }
 
@@ -16,12 +20,14 @@ impl core::fmt::Debug for Seed {
     }
 }
 
-/// One named stream of random numbers.
+/// A deterministic stream of random numbers.
 #[derive(Clone, Debug)]
 pub struct RngStream(ChaCha12Rng);
 
 impl RngStream {
-    /// A stream of its own for each name: a new draw in one never shifts another.
+    /// Derives the stream called `name` from `root`.
+    ///
+    /// Streams with different names are independent, so drawing more numbers from one never changes another.
     #[must_use]
     pub fn fork(root: &[u8; 32], name: &str) -> Self {
         let mut seed = *root;
@@ -32,15 +38,17 @@ impl RngStream {
         Self(ChaCha12Rng::from_seed(seed))
     }
 
+    /// Returns the next uniformly distributed `u64`.
     pub fn u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
+    /// Fills `out` with random bytes.
     pub fn fill(&mut self, out: &mut [u8]) {
         self.0.fill_bytes(out);
     }
 
-    /// Uniform in `0..bound` (bound > 0), by widening multiplication.
+    /// Returns a uniformly distributed number in `0..bound`, using a widening multiplication. `bound` must be positive.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }

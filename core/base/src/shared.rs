@@ -1,4 +1,7 @@
-//! Fields that hold an `Arc` are written as what it points to: `#[serde(with = "crate::shared")]`.
+//! Serde support for fields that contain an `Arc`.
+//!
+//! With `#[serde(with = "crate::shared")]`, an `Arc` is serialized as the value that it points to. Sharing is not
+//! preserved: deserialization creates a new `Arc` for each value.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -6,22 +9,27 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::{Array, SmallVec};
 
-/// An `Arc`, or an option or list of them.
+/// An `Arc`, or an `Option` or `SmallVec` of `Arc`s, that can be serialized by value.
 pub trait Shared {
-    /// The same without `Arc`.
+    /// The equivalent type without `Arc`, which is used for deserialization.
     type Plain: DeserializeOwned;
+    /// Serializes `self` in the format of [`Self::Plain`].
     fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
+    /// Wraps a deserialized value in new `Arc`s.
     fn from_plain(plain: Self::Plain) -> Self;
 }
 
+/// Serializes `value` as if it contained no `Arc`. Called by `#[serde(with)]`.
 pub fn serialize<T: Shared, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     value.write(serializer)
 }
 
+/// Deserializes a value and wraps it in new `Arc`s. Called by `#[serde(with)]`.
 pub fn deserialize<'de, T: Shared, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::Plain::deserialize(deserializer).map(T::from_plain)
 }
 
+/// Adapts a [`Shared`] value to `Serialize`, for use inside options and sequences.
 struct SerializeShared<'a, T>(&'a T);
 
 impl<T: Shared> Serialize for SerializeShared<'_, T> {

@@ -1,29 +1,35 @@
-//! The core's notion of time: both clocks are inputs, never read.
+//! Time types of the core.
+//!
+//! The core never reads a clock. The runtime passes the monotonic time and the wall time with each input.
 
 use core::ops::{Add, Sub};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-/// Monotonic nanoseconds since this process started. Never persisted; in mail it is moved to the receiver's clock.
+/// Monotonic time in nanoseconds since this process started.
+///
+/// An instant is never persisted. In a shard message to another node, it is converted to that node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Instant(pub u64);
 
-/// Calendar time: milliseconds since the Unix epoch. It may jump; no decision about safety rests on it.
+/// Wall clock time in milliseconds since the Unix epoch. It may jump, so no safety decision depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
-/// The two clocks as the shell read them when an input arrived.
+/// The time of both clocks, read by the runtime when an input arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Now {
+    /// The monotonic time, used for timers and deadlines.
     pub mono: Instant,
+    /// The wall clock time, used for timestamps.
     pub wall: WallTime,
 }
 
 impl Instant {
-    /// The instant at which nothing ever happens.
+    /// An instant that is never reached. It represents a timer that is not armed.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// Time from `earlier` to `self`; zero when `earlier` is later.
+    /// Returns the time from `earlier` to `self`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -45,32 +51,35 @@ impl Sub<Duration> for Instant {
 }
 
 impl WallTime {
-    /// Whole seconds, as stored and sent in a message's timestamp (semantics 4.9.5).
+    /// Returns whole seconds since the Unix epoch, as used in a message's timestamp (semantics 4.9.5).
     #[must_use]
     pub const fn seconds(self) -> u64 {
         self.0 / 1000
     }
 }
 
-/// Milliseconds that rise always, whatever becomes of the time of day, and are the same at all shards of a process: what came later has
-/// more of them. They begin at the time of day, or where those of an earlier process ended; then they rise at half their speed until the
-/// time of day has caught up.
+/// A millisecond clock that follows the wall clock but never goes backward, even across restarts.
+///
+/// All shards of a process see the same value. The clock starts at the wall time, or at the highest value of earlier
+/// processes if that is later. In the second case, it runs at half speed until the wall time has caught up. Wall clock
+/// jumps after the start do not affect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SteadyClock {
-    /// The time of day when the process started.
+    /// The wall time at which the process started, in milliseconds since the Unix epoch.
     pub start_wall_ms: u64,
-    /// How far the process before was ahead of it.
+    /// The milliseconds by which the previous process's clock was ahead of `start_wall_ms`, or 0.
     pub ahead_ms: u64,
 }
 
 impl SteadyClock {
-    /// They begin, and none of earlier processes was above `before`.
+    /// Starts the clock. `previous_max_ms` is an upper bound for the values of all earlier processes.
     #[must_use]
     pub const fn start(now: Now, previous_max_ms: u64) -> Self {
         let start_wall_ms = now.wall.0.saturating_sub(now.mono.0 / 1_000_000);
         Self { start_wall_ms, ahead_ms: previous_max_ms.saturating_sub(start_wall_ms) }
     }
 
+    /// Returns the steady time at the monotonic time `mono`, in milliseconds since the Unix epoch.
     #[must_use]
     pub const fn at(self, mono: Instant) -> u64 {
         let ms = mono.0 / 1_000_000;
@@ -87,7 +96,7 @@ mod tests {
         let at = |ms: u64| Instant(ms * 1_000_000);
         let now = Now { mono: at(5), wall: WallTime(1_005) };
         assert_eq!(SteadyClock::start(now, 900).at(at(7)), 1_007);
-        // The clock was an hour ahead, and is right again.
+        // The wall clock was an hour ahead in the previous process and has been corrected.
         let hour = 3_600_000;
         let steady = SteadyClock::start(now, 1_000 + hour);
         assert_eq!(steady.at(at(0)), 1_000 + hour);

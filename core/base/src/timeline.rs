@@ -1,8 +1,9 @@
-//! The trail: what a shard lately did with each message and connection, for operators (docs/operations/monitoring.md).
+//! The timeline: a shard's in-memory record of recent steps of each message and connection, for operators
+//! (docs/operations/monitoring.md).
 //!
-//! Steps are written one behind the other into a ring of blocks, which are allocated once. There is no index: a reader takes an
-//! [`TimelineSnapshot`], which shares the full blocks, and goes through it on a thread of its own. No decision reads the trail, so a run
-//! is replayed the same with and without one.
+//! Steps are appended to a ring of preallocated blocks. There is no index: a reader takes a [`TimelineSnapshot`], which
+//! shares the full blocks, and scans it on its own thread. No decision depends on the timeline, so a run replays
+//! identically with or without it.
 
 use crate::error::{CloseReason, LoginError};
 use crate::ids::{ConnId, Feed};
@@ -14,94 +15,145 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize, Serializer};
 use wukong_proto::{ReasonCode, Text};
 
-/// One thing that happened. Texts that do not apply, or are not at hand where it happened, are empty.
+/// One step in the processing of a message or connection. A string is empty if it does not apply or was not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineStep<'a> {
-    /// 0: it is about a connection, or the SEND never got an id.
+    /// The message id, or 0 if the step is about a connection or the SEND never got an id.
     #[serde(with = "postcard::fixint::le")]
     pub message_id: i64,
+    /// The sender's own id for the message.
     #[serde(borrow)]
     pub client_msg_no: Snippet<'a>,
-    /// Of [`What::Sent`] and [`What::Stored`] the sender, else the recipient.
+    /// The sender for [`StepKind::Sent`] and [`StepKind::Stored`]; otherwise the recipient or the user of the
+    /// connection.
     pub uid: Snippet<'a>,
+    /// The connection involved, if any.
     pub device: Option<Device<'a>>,
-    /// Since the SEND, where that is known.
+    /// Microseconds since the SEND, or `None` if unknown.
     pub since_send_us: Option<u32>,
+    /// The kind of step, with its details.
     pub kind: StepKind<'a>,
 }
 
-/// A connection of the shard that wrote the step.
+/// A client connection of the shard that recorded the step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device<'a> {
+    /// The id of the connection.
     pub conn: ConnId,
+    /// The device id from the CONNECT.
     #[serde(borrow)]
     pub id: Snippet<'a>,
+    /// The device flag: 0 for app, 1 for web, 2 for PC.
     pub flag: u8,
 }
 
-/// The kinds of steps.
+/// The kind of a [`TimelineStep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "'de: 'a"))]
 pub enum StepKind<'a> {
-    /// A message came, for the channel as its sender named it.
-    Sent { channel_id: Snippet<'a>, channel_type: u8 },
-    /// It is committed.
-    Stored { channel_id: Snippet<'a>, channel_type: u8, seq: u64 },
-    /// Its sender was answered. `stored_as`: with this id, because it was sent or passed on more than once.
-    SendAcked { reason: ReasonCode, seq: u64, stored_as: Option<i64> },
+    /// A message was received from its sender.
+    Sent {
+        /// The channel id as the sender wrote it.
+        channel_id: Snippet<'a>,
+        /// The channel type.
+        channel_type: u8,
+    },
+    /// The message was committed.
+    Stored {
+        /// The stored id of the channel.
+        channel_id: Snippet<'a>,
+        /// The channel type.
+        channel_type: u8,
+        /// The seq of the message in the channel.
+        seq: u64,
+    },
+    /// The sender got its acknowledgment.
+    SendAcked {
+        /// The result that was reported to the sender.
+        reason: ReasonCode,
+        /// The seq of the message, or 0 if it was not stored.
+        seq: u64,
+        /// The id of the stored message, if it differs from this step's id because the message was sent or
+        /// forwarded more than once.
+        stored_as: Option<i64>,
+    },
     /// A RECV was queued for the socket.
-    Pushed { seq: u64, is_retry: bool },
-    /// Its RECVACK came.
+    Pushed {
+        /// The seq of the message, or 0 for a transient message.
+        seq: u64,
+        /// Whether the RECV repeats one that the client did not acknowledge.
+        is_retry: bool,
+    },
+    /// The client acknowledged the message with a RECVACK.
     RecvAcked,
-    /// It reached the connection's shard, and was not written.
+    /// The message reached the connection's shard but was not written to the connection.
     Withheld(WithholdReason),
-    /// So many recipients had no connection.
-    Offline { count: u32 },
-    /// A call that told of it has ended.
-    Hook { feed: Feed, outcome: HookOutcome, error: Snippet<'a> },
+    /// Some recipients had no connection.
+    Offline {
+        /// The number of offline recipients. It is 1 if the step has a `uid`.
+        count: u32,
+    },
+    /// A hook call that included the message has ended.
+    Hook {
+        /// The feed that made the call.
+        feed: Feed,
+        /// The result of the call for this message.
+        outcome: HookOutcome,
+        /// The error text. Empty if the call succeeded.
+        error: Snippet<'a>,
+    },
     /// A login succeeded.
-    Connected { level: u8 },
-    /// Without a reason the client went, or the network.
+    Connected {
+        /// The device level: 0 for slave, 1 for master.
+        level: u8,
+    },
+    /// The connection was closed. `None` means that the client or the network closed it.
     Disconnected(Option<CloseReason>),
     /// A login failed.
     LoginRefused(LoginError),
 }
 
-/// Why a connection was not given a message.
+/// The reason why a message was not written to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WithholdReason {
+    /// The message had expired.
     Expired,
+    /// The connection was closing.
     Closing,
-    /// It reads too slowly. A stored message follows when it has caught up.
+    /// The client reads too slowly. A stored message is delivered later, during catch-up.
     Lagging,
 }
 
-/// What became of an item for a receiver.
+/// The result of delivering an item to a hook receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookOutcome {
+    /// The receiver accepted the item.
     Accepted,
+    /// The call failed.
     Failed,
-    /// It is a dead letter now, or lost if it was not stored.
+    /// The item will not be retried. It became a dead letter, or was lost if its message was transient.
     Abandoned,
 }
 
 impl<'a> TimelineStep<'a> {
-    /// One that names nobody and no message.
+    /// Returns a step that refers to no user and no message.
     #[must_use]
     pub const fn new(kind: StepKind<'a>) -> Self {
         Self { message_id: 0, client_msg_no: Snippet(&[]), uid: Snippet(&[]), device: None, since_send_us: None, kind }
     }
 
-    /// One about this user.
+    /// Returns a step that refers to the user `uid`.
     #[must_use]
     pub fn for_user(uid: &'a Text, kind: StepKind<'a>) -> Self {
         Self { uid: uid.into(), ..Self::new(kind) }
     }
 }
 
-/// As much of a text as a step holds. It is bytes, since looking at a [`Text`] as `str` checks it again.
+/// A string truncated to [`limits::TIMELINE_TEXT_MAX`] bytes.
+///
+/// It holds bytes because viewing a [`Text`] as `str` would validate the UTF-8 again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Snippet<'a>(pub &'a [u8]);
 
@@ -113,17 +165,19 @@ impl<'a> From<&'a Text> for Snippet<'a> {
 }
 
 impl Serialize for Snippet<'_> {
-    /// In one copy; what is derived goes byte by byte.
+    /// Serializes the bytes with a single copy. A derived implementation would write them one by one.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self.0)
     }
 }
 
+/// A fixed-size buffer of postcard-encoded `(Instant, TimelineStep)` pairs.
 #[derive(Clone, Debug, Default)]
 struct Block {
     bytes: Vec<u8>,
+    /// The number of bytes at the start of `bytes` that hold steps.
     used: usize,
-    /// Of its last step.
+    /// The time of the last step in the block.
     last_step_at: Instant,
 }
 
@@ -132,7 +186,7 @@ impl Block {
         Self { bytes: alloc::vec![0; limits::TIMELINE_BLOCK_BYTES], ..Self::default() }
     }
 
-    /// False: there is no room.
+    /// Appends a step. Returns `false` if it does not fit.
     fn record(&mut self, at: Instant, step: &TimelineStep<'_>) -> bool {
         let Ok(written) = postcard::to_slice(&(at, step), &mut self.bytes[self.used..]) else { return false };
         self.used += written.len();
@@ -141,19 +195,21 @@ impl Block {
     }
 }
 
-/// See the module. The default keeps nothing.
+/// A ring buffer of the most recent steps of one shard. The default value is disabled and records nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
+    /// The block that is being written.
     current: Block,
-    /// Oldest first; those that were never written are empty.
+    /// The other blocks, oldest first. Blocks that have not been written yet are empty.
     full: VecDeque<Arc<Block>>,
-    /// Bytes of steps that were overwritten.
+    /// The total size in bytes of all steps that have been overwritten.
     overwritten_bytes: u64,
+    /// The time of the newest step that has been overwritten.
     since: Instant,
 }
 
 impl Timeline {
-    /// One of about so many bytes, and of two blocks at least; none for 0.
+    /// Creates a timeline of about `bytes` bytes, with at least two blocks. A size of 0 disables the timeline.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         if bytes == 0 {
@@ -163,13 +219,13 @@ impl Timeline {
         Self { current: Block::new(), full, ..Self::default() }
     }
 
-    /// Whether steps are kept.
+    /// Returns `true` if the timeline records steps.
     #[must_use]
     pub const fn is_enabled(&self) -> bool {
         !self.current.bytes.is_empty()
     }
 
-    /// Writes a step, over the oldest ones if need be.
+    /// Records a step, overwriting the oldest block if the ring is full.
     pub fn record(&mut self, at: Instant, step: &TimelineStep<'_>) {
         if self.current.record(at, step) {
             return;
@@ -177,15 +233,17 @@ impl Timeline {
         let Some(mut oldest) = self.full.pop_front() else { return };
         self.overwritten_bytes += oldest.used as u64;
         self.since = self.since.max(oldest.last_step_at);
-        // This allocates only while a reader has that very block.
+        // `make_mut` allocates only if a reader's snapshot still holds this block.
         core::mem::swap(Arc::make_mut(&mut oldest), &mut self.current);
         self.full.push_back(oldest);
         self.current.used = 0;
         let fits = self.current.record(at, step);
-        debug_assert!(fits, "texts are cut, so a step is far smaller than a block");
+        debug_assert!(fits, "a step must fit in an empty block, because its strings are truncated");
     }
 
-    /// What was written from this position on: 0, or the [`TimelineSnapshot::end`] of an earlier one. `None`: no steps are kept.
+    /// Returns the steps from byte position `from` onward, or `None` if the timeline is disabled.
+    ///
+    /// `from` must be 0 or the [`TimelineSnapshot::end`] of an earlier snapshot.
     #[must_use]
     pub fn snapshot(&self, from: u64) -> Option<TimelineSnapshot> {
         if !self.is_enabled() {
@@ -204,21 +262,21 @@ impl Timeline {
     }
 }
 
-/// A part of a trail, which does not change while the shard writes on.
+/// An immutable view of part of a [`Timeline`]. It does not change while the shard records more steps.
 #[derive(Clone, Debug)]
 pub struct TimelineSnapshot {
-    /// With the bytes to skip.
+    /// The blocks, each with the number of bytes to skip at its start.
     blocks: Vec<(Arc<Block>, usize)>,
-    /// The position behind its last step.
+    /// The byte position after the last step.
     pub end: u64,
-    /// The trail had every step after this instant.
+    /// The timeline still had every step recorded after this instant.
     pub since: Instant,
-    /// Steps from the position that was asked for were overwritten already.
+    /// Whether some steps at or after the requested position had already been overwritten.
     pub truncated: bool,
 }
 
 impl TimelineSnapshot {
-    /// Oldest first.
+    /// Returns the steps with their times, oldest first.
     pub fn steps(&self) -> impl Iterator<Item = (Instant, TimelineStep<'_>)> {
         self.blocks.iter().flat_map(|(block, skipped)| {
             let mut rest = &block.bytes[*skipped..block.used];

@@ -9,7 +9,7 @@
 
 extern crate alloc;
 
-// Naming a crate is what links it.
+// An unused dependency is not linked, so both crates must be imported.
 use wukong_core as _;
 use wukong_proto as _;
 
@@ -20,9 +20,11 @@ fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
     loop {}
 }
 
+/// An allocator that fails every allocation.
 struct Never;
 
-// SAFETY: it hands out no memory at all; null is the contract's answer for "exhausted".
+// SAFETY: `alloc` always returns null, which `GlobalAlloc` defines as allocation failure. No memory is ever allocated,
+// so `dealloc` has nothing to free.
 unsafe impl GlobalAlloc for Never {
     unsafe fn alloc(&self, _: Layout) -> *mut u8 {
         core::ptr::null_mut()

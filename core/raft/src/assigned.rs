@@ -1,4 +1,8 @@
-//! Assigned mode: channel groups, whose epochs and leaders come from the slot (cluster-and-raft 4.18, 4.19).
+//! Assigned mode, which channel groups use (cluster-and-raft 4.18, 4.19).
+//!
+//! An assigned group holds no elections. The channel's slot chooses the epoch, the leader and the members, and sends
+//! them as an [`Assignment`]. This module applies assignments, hands leadership over to another replica, and quiesces
+//! idle groups so that they need no timers or messages.
 
 use super::config::{Config, Replica};
 use super::group::{Mode, Op, Output, RaftGroup, Report, Role};
@@ -11,30 +15,38 @@ use wukong_base::mutants::RaftMutant;
 use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
-/// A leader that was asked to give way.
+/// A leadership handover in progress, as tracked by the outgoing leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Handover {
+    /// The voter that should become the next leader.
     pub target: Replica,
-    /// What was heard of the target before is not enough: it may have restarted, and lost something, since.
+    /// Incarnation and sequence number of the target's last fetch before the handover started.
+    ///
+    /// Only a newer fetch can complete the handover, because the target may have restarted and lost entries since then.
     pub fetch_at_start: (Incarnation, u64),
+    /// When the handover times out. Once `fenced` is set, when [`Report::NeedElect`] is sent next.
     pub deadline: Instant,
-    /// It told the slot that it is done, and never resumes this epoch.
+    /// Whether the leader has sent [`Report::HandoverReady`] and stepped down. It never leads this epoch again.
     pub fenced: bool,
-    /// The link to the target broke afterwards.
+    /// Whether the link to the target went down after the handover started.
     pub target_lost: bool,
 }
 
-/// `Quiesce`s without an answer before a peer counts as unreachable.
+/// Number of unacknowledged `Quiesce` messages after which the leader considers a peer unreachable.
 const QUIESCE_ATTEMPTS_MAX: u32 = 5;
 
-/// See the module.
+/// The part of a replica's state that is specific to assigned mode.
 #[derive(Clone, Debug)]
 pub struct AssignedState {
+    /// The latest assignment from the slot, or `None` if none has arrived yet.
     pub assignment: Option<Arc<Assignment>>,
+    /// The membership that `assignment` specifies. Empty until the first assignment arrives.
     pub config: Arc<Config>,
-    /// Newest epoch that this process led.
+    /// The latest epoch that this replica has led since it was loaded, or 0 if it has not led.
     pub last_led_epoch: Epoch,
+    /// The handover in progress, if any.
     pub handover: Option<Handover>,
+    /// Whether the group is quiesced: it is idle, and the leader runs no timers.
     pub quiesced: bool,
 }
 
@@ -51,7 +63,7 @@ impl Default for AssignedState {
 }
 
 impl RaftGroup {
-    /// The slot decided. Only committed assignments are ever sent.
+    /// Applies an assignment from the slot. The slot only sends assignments that it has committed.
     pub(super) fn on_assign(&mut self, a: Arc<Assignment>) {
         if self.config.mode != Mode::Assigned || a.epoch < self.epoch {
             return;
@@ -78,7 +90,8 @@ impl RaftGroup {
                 self.become_leader();
             }
             Some(_) if assigned_to_me && self.role == Role::Leader => self.resend_reports(),
-            // It led this epoch, and its owner forgot it when there was still something to do.
+            // This process led the epoch before, but the application evicted the replica before it quiesced. The epoch
+            // cannot be resumed, so a new one is needed.
             Some(_) if assigned_to_me && self.role == Role::Follower && self.assigned.last_led_epoch < a.epoch => {
                 self.report(Report::NeedElect { epoch: a.epoch });
             }
@@ -95,12 +108,13 @@ impl RaftGroup {
         }
     }
 
-    /// Settled, forgotten and loaded again by the same process: its epoch goes on, without another mark.
+    /// Resumes leadership after this process quiesced, evicted and reloaded the replica. The epoch continues without a
+    /// new epoch marker.
     pub(super) fn on_resume(&mut self, a: Arc<Assignment>) {
         let me = (self.config.me, self.config.incarnation);
         let can_resume = self.config.mode == Mode::Assigned
             && self.role == Role::Follower
-            // Whoever led it in this memory and stopped did so for good: it may have told the slot.
+            // A leader that stepped down must not resume, because it may have reported that to the slot.
             && self.assigned.last_led_epoch < a.epoch
             && a.leader == Some(me)
             && a.epoch == self.epoch
@@ -115,17 +129,24 @@ impl RaftGroup {
         }
     }
 
-    /// It has stepped down for a target that is lost. The slot's next leader knows nothing of that, and takes this one for the leader.
+    /// Returns `true` if this replica stepped down for a handover and the link to the target then went down.
+    ///
+    /// A new slot leader does not know about the handover and still considers this replica the leader, so the replica
+    /// must request an election.
     fn is_fenced_for_lost_target(&self) -> bool {
         self.assigned.last_led_epoch == self.epoch && self.assigned.handover.is_some_and(|h| h.target_lost)
     }
 
-    /// The owner of a leader handed on the committed entries up to here: what followers hear, and what settling waits for.
+    /// Records that the leader's application has distributed the committed entries up to index `upto`, that is, pushed
+    /// the messages toward their recipients.
+    ///
+    /// The value never decreases and is capped at the commit index. The leader sends it to the followers, and does not
+    /// quiesce until it reaches the commit index.
     pub fn advance_distributed(&mut self, upto: u64) {
         self.distributed = self.distributed.max(upto.min(self.hw));
     }
 
-    /// The slot asks: everything that it may have missed is reported again.
+    /// Repeats all reports that the slot leader may have missed.
     fn resend_reports(&mut self) {
         if self.is_epoch_committed() {
             self.report_epoch_committed();
@@ -140,7 +161,7 @@ impl RaftGroup {
         }
     }
 
-    /// The members of an epoch are what its assignment says.
+    /// Adopts the membership of `a`, unless the current assignment is at least as new.
     pub(super) fn install_assignment(&mut self, a: &Arc<Assignment>) {
         let newer = self.assigned.assignment.as_ref().is_none_or(|old| {
             (a.epoch, a.config_version) > (old.epoch, old.config_version)
@@ -162,7 +183,10 @@ impl RaftGroup {
         }
     }
 
-    /// The promise of this epoch is durable before the answer leaves; from then on nothing older is acknowledged (P3).
+    /// Responds to a fence request (cluster-and-raft 4.4, P3).
+    ///
+    /// `send` holds the response until the new epoch is durable. From then on, this replica acknowledges no entries of
+    /// older epochs. `with_fence_state` fills in the fields when the response is released.
     pub(super) fn on_fence(&mut self, from: Replica) {
         self.send(from, Message::FenceResp { durable: Position::default(), hw: 0, corrupt: false });
     }
@@ -183,11 +207,11 @@ impl RaftGroup {
             .and_then(|l| l.progress(target))
             .map_or_else(Default::default, Progress::last_fetch);
         self.assigned.handover = Some(Handover { target, fetch_at_start, deadline, fenced: false, target_lost: false });
-        // Its answer says what it has now.
+        // Make the target fetch, to learn its current position.
         self.wake_peer(target);
     }
 
-    /// Once the target holds everything, this leader fences itself and says so.
+    /// Steps down and reports `HandoverReady` once the target has the entire log on disk.
     pub(super) fn maybe_finish_handover(&mut self) {
         let end = self.log.end();
         let deadline = self.now + self.config.timing.election_timeout;
@@ -207,7 +231,7 @@ impl RaftGroup {
         }
     }
 
-    /// A handover to a peer whose link broke is given up now, as it would be after T_min.
+    /// Expires a handover to `lost_peer` immediately, without waiting for the election timeout.
     pub(super) fn abort_handover(&mut self, lost_peer: Replica) {
         if let Some(h) = self.assigned.handover.as_mut().filter(|h| h.target == lost_peer) {
             (h.deadline, h.target_lost) = (self.now, true);
@@ -223,7 +247,7 @@ impl RaftGroup {
         let Some(h) = self.assigned.handover.filter(|h| self.now >= h.deadline) else { return };
         let epoch = self.epoch;
         if h.fenced {
-            // Nothing came of it. It does not resume; the slot has to elect.
+            // The slot has not assigned a new leader. A fenced leader must not resume, so request an election.
             let deadline = self.now + self.config.timing.retry_max;
             self.assigned.handover = (self.assigned.last_led_epoch == epoch).then_some(Handover { deadline, ..h });
             if self.assigned.last_led_epoch == epoch {
@@ -237,14 +261,19 @@ impl RaftGroup {
         }
     }
 
-    /// The process is about to end: if everything is done, the group settles with the next [`super::group::Input::Tick`].
+    /// Makes the leader try to quiesce at the next [`super::group::Input::Tick`], without waiting for the idle timeout.
+    ///
+    /// The application calls this during shutdown. The group still quiesces only if it has no outstanding work.
     pub fn quiesce_soon(&mut self) {
         if let Some(lead) = &mut self.leader_state {
             lead.quiesce_at = lead.quiesce_at.min(self.now);
         }
     }
 
-    /// Idle for long enough, everything committed: says so to those that have everything, and falls silent when they know.
+    /// Quiesces the group once it has been idle for `quiesce_after` and all entries are committed.
+    ///
+    /// The leader sends `Quiesce` to every up-to-date peer. It stops its timers when they have all acknowledged, or
+    /// after `QUIESCE_ATTEMPTS_MAX` attempts.
     pub(super) fn tick_quiesce(&mut self) {
         let timing = self.config.timing;
         let (now, end) = (self.now, self.log.end());
@@ -254,7 +283,7 @@ impl RaftGroup {
         if self.leader_state.as_ref().is_none_or(|l| now < l.quiesce_at) {
             return;
         }
-        // Who left does not keep anybody awake.
+        // Removed members must not prevent the group from quiescing.
         let members = Arc::clone(self.membership());
         self.leader_state_mut().peers.retain(|p| members.is_member(p.peer));
         let ready = self.can_quiesce();
@@ -277,7 +306,7 @@ impl RaftGroup {
         }
     }
 
-    /// Nothing is open, and no voter that can be reached lacks anything.
+    /// Returns `true` if the leader has no outstanding work and every recently active peer is up to date.
     fn can_quiesce(&self) -> bool {
         if self.config.has_mutant(RaftMutant::QuiesceBeforeDurable) {
             return true;
@@ -304,7 +333,8 @@ impl RaftGroup {
             p.begin_epoch_at = Instant::NEVER;
             p.in_flight = None;
             if p.durable != end {
-                // Not served while the group sleeps; its return, or the next entry, wakes it.
+                // Stop replicating to a lagging peer. Replication resumes when the peer reconnects or a new entry is
+                // appended.
                 p.pos = None;
             }
         }
@@ -320,7 +350,7 @@ impl RaftGroup {
         }
         self.follower_state.validated = Some(pos);
         self.advance_hw(hw.min(pos.index));
-        // Only what was handed on to the last entry settles.
+        // A leader quiesces only after it has distributed all entries.
         self.advance_distributed(self.hw);
         self.follower_state.retry_at = Instant::NEVER;
         self.persist([Op::CommitHint { hw: self.hw }]);
@@ -349,7 +379,7 @@ impl RaftGroup {
         }
     }
 
-    /// A peer came back: woken only if it lacks something.
+    /// Wakes the group for a reconnected peer, but only if the peer lags or has not acknowledged `Quiesce`.
     pub(super) fn on_peer_up(&mut self, peer: Replica) {
         if self.role != Role::Leader {
             return;
@@ -372,8 +402,10 @@ impl RaftGroup {
         }
     }
 
-    /// A leader has something to do: not settled any more, and not before another idle while. Those that lagged when it settled
-    /// have not heard of it since, and are called.
+    /// Leaves the quiesced state and restarts the leader's idle timer.
+    ///
+    /// Peers that were lagging when the group quiesced have received nothing since, so `BeginEpoch` is scheduled for
+    /// them.
     pub(super) fn unquiesce(&mut self) {
         let (now, retry) = (self.now, self.config.timing.retry);
         let was_quiesced = core::mem::take(&mut self.assigned.quiesced);
@@ -390,6 +422,7 @@ impl RaftGroup {
         }
     }
 
+    /// Leaves the quiesced state and schedules `BeginEpoch` for `peer`, which makes the peer fetch.
     fn wake_peer(&mut self, peer: Replica) {
         let (now, retry) = (self.now, self.config.timing.retry);
         self.unquiesce();

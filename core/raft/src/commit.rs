@@ -1,4 +1,4 @@
-//! The commit rule, proposals and their outcomes (cluster-and-raft 4.11, 4.12).
+//! Accepts proposals, advances the leader's commit index and reports proposal outcomes (cluster-and-raft 4.11, 4.12).
 
 use super::config::Replica;
 use super::group::{Batch, Mode, Outcome, Output, RaftGroup, Report, Role};
@@ -7,7 +7,10 @@ use alloc::vec::Vec;
 use wukong_base::mutants::RaftMutant;
 
 impl RaftGroup {
-    /// What replica `r` has durably of the leader's log, if it counts.
+    /// Returns the highest index of the leader's log that is durable on replica `r`.
+    ///
+    /// Returns `None` if `r` does not count toward the quorum: its durable log does not end in the current epoch, or it
+    /// has lost acknowledged entries.
     fn match_index(&self, r: Replica) -> Option<u64> {
         if self.config.has_mutant(RaftMutant::CommitByCount) {
             return self.match_index_in_any_epoch(r);
@@ -20,7 +23,7 @@ impl RaftGroup {
         (p.durable.epoch == self.epoch && !p.lost_acked_entries).then_some(p.durable.index)
     }
 
-    /// The planted bug M3: it counts whatever epoch it is of.
+    /// Variant of `match_index` for the `CommitByCount` mutant (M3), which ignores the epoch.
     fn match_index_in_any_epoch(&self, r: Replica) -> Option<u64> {
         if r == self.config.me {
             return Some(self.reported_durable().index);
@@ -29,7 +32,7 @@ impl RaftGroup {
         (!p.lost_acked_entries).then_some(p.pos.unwrap_or_default().index)
     }
 
-    /// What a quorum has durably of the leader's log.
+    /// Returns the highest index that is durable on a quorum, or `None` if no quorum has reached the current epoch.
     fn quorum_index(&self) -> Option<u64> {
         if self.config.has_mutant(RaftMutant::LearnerCounted) {
             return self.quorum_index_with_learners();
@@ -37,25 +40,25 @@ impl RaftGroup {
         if self.has_peers() {
             return self.membership().quorum_value(|r| self.match_index(r));
         }
-        // A leader has a peer for every other member.
+        // The leader tracks a peer for every other member, so without peers it is the only member.
         let own_index = self.match_index(self.config.me);
-        debug_assert_eq!(own_index, self.membership().quorum_value(|r| self.match_index(r)), "nobody else takes part");
+        debug_assert_eq!(own_index, self.membership().quorum_value(|r| self.match_index(r)), "a leader without peers must be the only voter");
         own_index
     }
 
-    /// The planted bug M5: as many as are half of the voters, whoever they are.
+    /// Variant of `quorum_index` for the `LearnerCounted` mutant (M5), which counts learners as voters.
     fn quorum_index_with_learners(&self) -> Option<u64> {
         let mut indexes: Vec<u64> = self.membership().members().iter().filter_map(|r| self.match_index(*r)).collect();
         indexes.sort_unstable_by(|a, b| b.cmp(a));
         indexes.get(self.membership().voters.len() / 2).copied()
     }
 
-    /// Moves the commit index to what a quorum has durably, in this epoch.
+    /// Advances the commit index to the highest index that a quorum has made durable in the current epoch.
     pub(super) fn try_commit(&mut self) {
         let Some(lead) = self.leader_state.as_ref() else { return };
         let min_index = self.hw.max(lead.marker_index);
         let min_index = self.config.mutate(RaftMutant::CommitByCount, min_index, self.hw);
-        // After a config change the value may be below what is committed already: then nothing moves.
+        // After a membership change, the quorum index can be lower than the commit index.
         let Some(quorum_index) = self.quorum_index().filter(|n| *n >= min_index) else { return };
         let first_commit = !core::mem::replace(&mut self.leader_state_mut().epoch_committed, true);
         let advanced = self.advance_hw(quorum_index.min(self.log.end().index));
@@ -68,7 +71,7 @@ impl RaftGroup {
         }
     }
 
-    /// Outcomes up to the commit index, and news of it to the followers.
+    /// Reports the outcomes of committed proposals and schedules a commit index update for the followers.
     fn resolve_proposals(&mut self) {
         let (hw, now, delay) = (self.hw, self.now, self.config.timing.hw_update_delay);
         let Some(lead) = self.leader_state.as_mut() else { return };
@@ -89,7 +92,7 @@ impl RaftGroup {
         }
     }
 
-    /// Assigned mode: the epoch's mark is committed.
+    /// Reports to the slot leader that this epoch's marker is committed. Used in assigned mode only.
     pub(super) fn report_epoch_committed(&mut self) {
         let epoch = self.epoch;
         self.report(Report::Ready { epoch });
@@ -99,14 +102,15 @@ impl RaftGroup {
         }
     }
 
-    /// Why nothing is admitted now, if so.
+    /// Returns the reason why a proposal would be rejected now, or `None` if it would be accepted.
     pub(super) fn proposal_refusal(&self) -> Option<RefuseKind> {
         let Some(lead) = self.leader_state.as_ref() else { return Some(RefuseKind::NotLeader) };
         let handing_over = self.assigned.handover.is_some();
         let handing_over = self.config.mutate(RaftMutant::HandoverKeepsWriting, handing_over, false);
         let transferring = lead.transfer.is_some() || handing_over;
         let full = lead.uncommitted_bytes >= self.config.bounds.uncommitted_bytes;
-        // An assigned leader has no vote to lose; it must not queue for ever what nobody will ever hold with it.
+        // An assigned leader does not step down when it loses its quorum. It must reject proposals instead, or they
+        // would queue up indefinitely.
         let quorum_lost = self.config.mode == Mode::Assigned
             && self.now.since(lead.waiting_since) > self.config.timing.election_timeout
             && lead.uncommitted_bytes > 0

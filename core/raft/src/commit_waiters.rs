@@ -1,9 +1,12 @@
-//! The held outbox: a promise waits here until the entry it speaks of is committed.
+//! A queue of values, such as client acknowledgments, that wait for log entries to commit.
 
 use alloc::collections::VecDeque;
 use wukong_base::ids::Epoch;
 
-/// Promises bound to (epoch, index), in index order. An entry of another epoch at that index never releases one.
+/// A queue of waiters in log order, each tagged with the epoch and index of the entry that it waits for.
+///
+/// Waiters are released by index only. The application must call [`Self::drain`] when the leader steps down. Otherwise
+/// an entry of a later epoch at the same index could release a waiter.
 #[derive(Clone, Debug)]
 pub struct CommitWaiters<T> {
     queue: VecDeque<(Epoch, u64, T)>,
@@ -16,12 +19,14 @@ impl<T> Default for CommitWaiters<T> {
 }
 
 impl<T> CommitWaiters<T> {
+    /// Adds a waiter for the entry at `index`, appended in `epoch`. `index` must not be lower than that of the last
+    /// waiter.
     pub fn push(&mut self, epoch: Epoch, index: u64, waiter: T) {
-        debug_assert!(self.queue.back().is_none_or(|(_, i, _)| *i <= index), "promises are held in index order");
+        debug_assert!(self.queue.back().is_none_or(|(_, i, _)| *i <= index), "waiters must be pushed in index order");
         self.queue.push_back((epoch, index, waiter));
     }
 
-    /// The next promise that `hw`, reached in `epoch`, allows to leave.
+    /// Removes and returns the oldest waiter and its index, if that index is at most the commit index `hw`.
     pub fn pop_committed(&mut self, hw: u64) -> Option<(u64, T)> {
         let (_, index, _) = self.queue.front()?;
         if *index > hw {
@@ -30,17 +35,22 @@ impl<T> CommitWaiters<T> {
         self.queue.pop_front().map(|(_, index, waiter)| (index, waiter))
     }
 
+    /// Returns the number of waiters in the queue.
     #[must_use]
     pub fn len(&self) -> usize {
         self.queue.len()
     }
 
+    /// Returns `true` if the queue holds no waiters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// Stepping down: what was promised for entries that may yet be cut has an unknown outcome.
+    /// Removes and returns all waiters.
+    ///
+    /// Call this when the leader steps down. The outcome of the entries is then unknown, because the next leader may
+    /// commit or truncate them.
     pub fn drain(&mut self) -> impl Iterator<Item = T> + '_ {
         self.queue.drain(..).map(|(_, _, waiter)| waiter)
     }

@@ -1,57 +1,70 @@
-//! Who takes part in a group, and what a quorum of it is (cluster-and-raft 4.16, 4.18).
+//! Group membership: configurations, configuration changes and quorum calculation (cluster-and-raft 4.16, 4.18).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 pub use wukong_base::replica::Replica;
 
-/// The members of a group. While `voters_out` is not empty the config is *joint*: a quorum needs a majority of both halves.
+/// The membership configuration of a group.
+///
+/// The configuration is *joint* while `voters_out` is not empty. A quorum then needs a majority of `voters` and a
+/// majority of `voters_out`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
-    /// Rises with every change.
+    /// Version number, incremented by every change.
     pub version: u64,
+    /// The voters. In a joint configuration, the incoming voters (`C_new` in the Raft paper).
     pub voters: Vec<Replica>,
+    /// The outgoing voters of a joint configuration (`C_old` in the Raft paper). Empty otherwise.
     pub voters_out: Vec<Replica>,
-    /// Receive everything, count for nothing.
+    /// Members that receive the log but do not vote or count toward a quorum.
     pub learners: Vec<Replica>,
 }
 
-/// A change of an elected group's members, one step at a time.
+/// One membership change of an elected group. Only one change can be in progress at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfChange {
+    /// Adds a replica that is not yet a member as a learner.
     AddLearner(Replica),
+    /// Removes a learner from the group.
     RemoveLearner(Replica),
-    /// A learner that caught up becomes a voter.
+    /// Promotes a learner to voter. The learner must have caught up with the leader.
     Promote(Replica),
+    /// Removes a voter from the group. The last voter cannot be removed.
     RemoveVoter(Replica),
-    /// Replaces the voters by way of a joint config. Newcomers are learners that caught up.
+    /// Replaces all voters through joint consensus. Each new voter must be a learner that has caught up.
     ReplaceVoters(Vec<Replica>),
-    /// Ends a joint config; proposed by whoever leads once the joint one is committed.
+    /// Leaves joint consensus. The current leader proposes this automatically once the joint configuration is
+    /// committed.
     LeaveJoint,
 }
 
 impl Config {
+    /// Creates a configuration at version 0 with the given voters and no learners.
     #[must_use]
     pub fn with_voters(voters: Vec<Replica>) -> Self {
         Self { version: 0, voters, voters_out: Vec::new(), learners: Vec::new() }
     }
 
+    /// Returns `true` if `r` is an incoming or outgoing voter.
     #[must_use]
     pub fn is_voter(&self, r: Replica) -> bool {
         self.voters.contains(&r) || self.voters_out.contains(&r)
     }
 
+    /// Returns `true` if `r` is a voter or a learner.
     #[must_use]
     pub fn is_member(&self, r: Replica) -> bool {
         self.is_voter(r) || self.learners.contains(&r)
     }
 
+    /// Returns `true` if this is a joint configuration, that is, it has outgoing voters.
     #[must_use]
     pub const fn is_joint(&self) -> bool {
         !self.voters_out.is_empty()
     }
 
-    /// All members, each once, voters first.
+    /// Returns all members without duplicates, voters first.
     #[must_use]
     pub fn members(&self) -> Vec<Replica> {
         let mut all: Vec<Replica> = self.voters.clone();
@@ -63,7 +76,7 @@ impl Config {
         all
     }
 
-    /// All voters, each once.
+    /// Returns the incoming and outgoing voters without duplicates.
     #[must_use]
     pub fn all_voters(&self) -> Vec<Replica> {
         let mut all = self.voters.clone();
@@ -71,7 +84,7 @@ impl Config {
         all
     }
 
-    /// Whether those for whom `yes` holds are a quorum.
+    /// Returns `true` if the voters for which `granted` returns `true` form a quorum.
     #[must_use]
     pub fn has_quorum(&self, granted: impl Fn(Replica) -> bool) -> bool {
         let has_majority =
@@ -79,13 +92,16 @@ impl Config {
         !self.voters.is_empty() && has_majority(&self.voters) && has_majority(&self.voters_out)
     }
 
-    /// Whether a quorum can still come together when those for whom `no` holds never join.
+    /// Returns `true` if a quorum is still possible without the voters for which `rejected` returns `true`.
     #[must_use]
     pub fn can_win(&self, rejected: impl Fn(Replica) -> bool) -> bool {
         self.has_quorum(|r| !rejected(r))
     }
 
-    /// The largest value that a quorum has reached. A voter without a value has reached nothing.
+    /// Returns the largest value that a quorum of voters has reached, such as a match index.
+    ///
+    /// A voter for which `value` returns `None` does not count. Returns `None` if the remaining voters are not a
+    /// quorum.
     #[must_use]
     pub fn quorum_value(&self, value: impl Fn(Replica) -> Option<u64>) -> Option<u64> {
         let majority_value = |set: &[Replica]| {
@@ -97,7 +113,8 @@ impl Config {
         if self.voters_out.is_empty() { Some(incoming) } else { Some(incoming.min(majority_value(&self.voters_out)?)) }
     }
 
-    /// The config after `change`, or None where the step is not legal.
+    /// Returns the configuration that results from `change`, or `None` if the change is not valid for this
+    /// configuration.
     #[must_use]
     pub fn apply_change(&self, change: &ConfChange) -> Option<Self> {
         let mut next = self.clone();
@@ -135,39 +152,49 @@ impl Config {
     }
 }
 
-/// The configs of an elected group that its log still may roll back to: the last committed one, and those appended after.
+/// The configurations of an elected group, from the last committed one to the latest.
+///
+/// A configuration takes effect as soon as it is appended. The earlier ones are needed to roll back when the log is
+/// truncated.
 #[derive(Clone, Debug)]
 pub struct ConfigHistory {
-    /// (index of its entry, config), ascending; the first is committed, or the one the group was made with (index 0).
+    /// Pairs of log index and configuration, in ascending order. The first is committed, or is the initial
+    /// configuration at index 0.
     configs: Vec<(u64, Arc<Config>)>,
 }
 
 impl ConfigHistory {
+    /// Creates a history from pairs of log index and configuration, in ascending order.
+    ///
     /// # Panics
-    /// Without any config.
+    ///
+    /// Panics if `configs` is empty.
     #[must_use]
     pub fn new(configs: Vec<(u64, Arc<Config>)>) -> Self {
-        assert!(!configs.is_empty(), "a group has a config");
+        assert!(!configs.is_empty(), "config history must not be empty");
         Self { configs }
     }
 
-    /// The config in force: the last one in the log, committed or not.
+    /// Returns the active configuration, which is the last one in the log, whether or not it is committed.
     #[must_use]
     pub fn current(&self) -> &Arc<Config> {
         &self.configs[self.configs.len() - 1].1
     }
 
-    /// Index of the entry of the config in force.
+    /// Returns the log index of the active configuration.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.configs[self.configs.len() - 1].0
     }
 
+    /// Records a configuration that was appended at `index`. It becomes the active configuration.
     pub fn push(&mut self, index: u64, config: Arc<Config>) {
         self.configs.push((index, config));
     }
 
-    /// Entries above `index` were cut. True when the config in force changed.
+    /// Discards the configurations above `index` after a log truncation, but never the first one.
+    ///
+    /// Returns `true` if the active configuration changed.
     pub fn roll_back(&mut self, index: u64) -> bool {
         let len_before = self.configs.len();
         while self.configs.len() > 1 && self.index() > index {
@@ -176,25 +203,27 @@ impl ConfigHistory {
         self.configs.len() < len_before
     }
 
-    /// Entries up to `index` are committed: what was before the last of them is not needed any more.
+    /// Discards the configurations that precede the last one committed at or below `index`.
     pub fn commit_to(&mut self, index: u64) {
         let last = self.configs.iter().rposition(|(at, _)| *at <= index).unwrap_or(0);
         self.configs.drain(..last);
     }
 
-    /// The log now begins at `index` with this config.
+    /// Replaces all configurations at or below `index` with `config`. Used when a snapshot is installed.
     pub fn rebase(&mut self, index: u64, config: Arc<Config>) {
         self.configs.retain(|(at, _)| *at > index);
         self.configs.insert(0, (index, config));
     }
 
-    /// The config in force at `index`, as far back as is known.
+    /// Returns the configuration that was active at `index`, or the oldest retained one if `index` is before the
+    /// history.
     #[must_use]
     pub fn at(&self, index: u64) -> &Arc<Config> {
         let last = self.configs.iter().rposition(|(at, _)| *at <= index).unwrap_or(0);
         &self.configs[last].1
     }
 
+    /// Returns all retained pairs of log index and configuration, oldest first.
     #[must_use]
     pub fn all(&self) -> &[(u64, Arc<Config>)] {
         &self.configs
@@ -214,7 +243,8 @@ mod tests {
         (0..n).filter(|i| mask & (1 << i) != 0).map(replica).collect()
     }
 
-    /// Every config of up to five replicas, joint ones too, against the definition, and every two quorums of it intersect.
+    /// Checks every configuration of up to five replicas, including joint ones, against the definition of a quorum.
+    /// Also checks that any two quorums intersect.
     #[test]
     fn quorum_matches_definition_for_all_small_configs() {
         for voters in 1..32_u32 {
@@ -228,19 +258,19 @@ mod tests {
                     let is_granted = |x: Replica| granted_mask & (1 << x.node.0) != 0;
                     assert_eq!(c.has_quorum(is_granted), is_quorum(granted_mask));
                     assert_eq!(c.can_win(|x| !is_granted(x)), is_quorum(granted_mask));
-                    // Those in `yes` reached 7, the others 3.
+                    // Voters in `granted_mask` have reached 7, the others 3.
                     let value = c.quorum_value(|x| Some(if is_granted(x) { 7 } else { 3 }));
                     assert_eq!(value, Some(if is_quorum(granted_mask) { 7 } else { 3 }));
                     assert_eq!(c.quorum_value(|x| is_granted(x).then_some(1)).is_some(), is_quorum(granted_mask));
                     if is_quorum(granted_mask) {
-                        assert!(!is_quorum(31 & !granted_mask), "the rest of a quorum is no quorum");
+                        assert!(!is_quorum(31 & !granted_mask), "the complement of a quorum must not be a quorum");
                     }
                 }
             }
         }
     }
 
-    /// I19: the quorums of a config and of each legal successor intersect.
+    /// Invariant I19: every quorum of a configuration intersects every quorum of each valid successor.
     #[test]
     fn quorums_of_successive_configs_intersect() {
         let is_quorum = |c: &Config, granted_mask: u32| c.has_quorum(|x| granted_mask & (1 << x.node.0) != 0);
@@ -271,7 +301,7 @@ mod tests {
         h.commit_to(5);
         assert_eq!(h.all().len(), 2);
         assert!(h.roll_back(6));
-        assert!(!h.roll_back(0), "what is committed stays");
+        assert!(!h.roll_back(0), "the committed config must not be rolled back");
         assert_eq!(h.current().version, 1);
     }
 }

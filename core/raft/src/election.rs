@@ -1,4 +1,4 @@
-//! Votes: pre-vote, election, stickiness (cluster-and-raft 4.7, 4.8).
+//! Leader election: pre-vote, vote and leader stickiness (cluster-and-raft 4.7, 4.8).
 
 use super::config::Replica;
 use super::group::{Mode, Op, RaftGroup, Role};
@@ -8,8 +8,11 @@ use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
 impl RaftGroup {
-    /// Only voters campaign, of the config in force or of one that may yet turn out to be. A replica whose own removal is not
-    /// committed can be the only one with a log that wins: who never stands would leave the others without a leader.
+    /// Returns `true` if this replica may start an election.
+    ///
+    /// The replica must be a voter in the active configuration, or in one that a truncation could restore. A replica
+    /// whose removal is not committed yet may have the only log that can win an election. If it did not campaign, the
+    /// group would have no leader.
     pub(super) fn can_campaign(&self) -> bool {
         self.config.mode == Mode::Elected
             && matches!(self.role, Role::Follower | Role::PreCandidate | Role::Candidate)
@@ -25,7 +28,8 @@ impl RaftGroup {
         self.election_at = self.now + election_timeout + core::time::Duration::from_nanos(jitter);
     }
 
-    /// Whether a live leader is known, so that nobody else should be helped into office.
+    /// Returns `true` if a leader is believed to be alive. This replica then rejects other candidates (leader
+    /// stickiness).
     pub(super) fn has_live_leader(&self) -> bool {
         let election_timeout = self.config.timing.election_timeout;
         let leader_alive = match self.role {
@@ -35,7 +39,7 @@ impl RaftGroup {
                     && self.follower_state.last_contact.is_some_and(|at| self.now.since(at) < election_timeout)
             }
         };
-        // Before the restart this replica may have helped a lease that still runs.
+        // A heartbeat that this replica acknowledged before it restarted may back a lease that is still valid.
         let booting = self.config.lease
             && self.now.since(self.started_at) < election_timeout
             && self.membership().voters.len() > 1;
@@ -43,6 +47,7 @@ impl RaftGroup {
         leader_alive || booting
     }
 
+    /// Returns `true` if a log that ends at `pos` is at least as up-to-date as this replica's log.
     fn is_up_to_date(&self, pos: Position) -> bool {
         if self.config.has_mutant(RaftMutant::ElectionByIndex) {
             return pos.index >= self.log.end().index;
@@ -50,9 +55,11 @@ impl RaftGroup {
         pos >= self.log.end()
     }
 
+    /// Starts the pre-vote phase of an election. The epoch does not change yet.
     pub(super) fn pre_campaign(&mut self) {
         if self.self_vote_write.is_some() && self.role == Role::Candidate {
-            // A disk slower than an election: another epoch would only wait behind this one.
+            // The vote from the previous campaign is not durable yet. The write for a new epoch would only queue behind
+            // it, so keep waiting.
             return self.reset_election_timer();
         }
         self.role = Role::PreCandidate;
@@ -110,7 +117,7 @@ impl RaftGroup {
             Role::PreCandidate if won => self.campaign(None),
             Role::Candidate if won => self.become_leader(),
             Role::PreCandidate | Role::Candidate if lost => {
-                // The deadline that runs brings the next attempt.
+                // Retry when the running election timer expires.
                 self.role = Role::PreCandidate;
                 self.votes.clear();
             }
@@ -118,7 +125,10 @@ impl RaftGroup {
         }
     }
 
-    /// Votes for itself in a new epoch. The vote counts, and requests leave, once it is durable (P1).
+    /// Starts an election: increments the epoch and votes for this replica.
+    ///
+    /// The vote is counted and the vote requests are sent only after the hard state is durable (cluster-and-raft 4.4,
+    /// P1).
     pub(super) fn campaign(&mut self, transfer: Option<TransferToken>) {
         self.journal.discard(|_| true);
         self.epoch = Epoch(self.epoch.0 + 1);
@@ -136,7 +146,7 @@ impl RaftGroup {
         self.send_to_voters(&request);
     }
 
-    /// A write completed: perhaps the one of my own vote.
+    /// Counts the candidate's own vote once its hard state write has completed.
     pub(super) fn maybe_record_self_vote(&mut self) {
         if self.self_vote_write.is_some_and(|token| self.journal.is_done(token)) {
             self.self_vote_write = None;
@@ -146,7 +156,7 @@ impl RaftGroup {
         }
     }
 
-    /// A request of my own epoch.
+    /// Handles a vote request. The caller has checked that the request is for the current epoch.
     pub(super) fn on_vote_req(&mut self, from: Replica, pos: Position) {
         if matches!(self.role, Role::Corrupt | Role::Failed) {
             return;
@@ -170,7 +180,8 @@ impl RaftGroup {
         }
     }
 
-    /// The leader stops. Its best successor does not wait.
+    /// Handles the leader's resignation. The first replica in `successors` campaigns without waiting for the election
+    /// timeout.
     pub(super) fn on_end_epoch(&mut self, from: Replica, successors: &[Replica]) {
         if self.leader != Some(from) || self.role != Role::Follower {
             return;
@@ -187,7 +198,9 @@ impl RaftGroup {
         }
     }
 
-    /// Something of the current leader arrived.
+    /// Records a message from `leader` in the current epoch, and becomes its follower if necessary.
+    ///
+    /// Returns `false` if the message must be ignored because this replica is a leader or has failed.
     pub(super) fn accept_leader(&mut self, leader: Replica) -> bool {
         match self.role {
             Role::Leader => {

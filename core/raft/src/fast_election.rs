@@ -1,5 +1,7 @@
-//! Elections that do not wait for T_min, and replicas that stand no more (cluster-and-raft 4.8). Only the times of pre-votes and
-//! some refusals are decided here, so safety does not depend on it.
+//! Starts elections before the election timeout when the leader is known to be gone, and stops campaigning at shutdown
+//! (cluster-and-raft 4.8).
+//!
+//! This module only decides when pre-votes start and rejects some of them, so it does not affect safety.
 
 use super::config::Replica;
 use super::group::{Mode, RaftGroup, Role};
@@ -7,10 +9,14 @@ use wukong_base::ids::{Epoch, Position};
 use wukong_base::limits;
 use wukong_base::time::Instant;
 
-/// In which order of their nodes' ids followers stand. All replicas of a group are given the same.
+/// The order, by node ID, in which followers campaign after losing their leader.
+///
+/// All replicas of a group must use the same order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CampaignOrder {
+    /// The lowest node ID campaigns first.
     Ascending,
+    /// The highest node ID campaigns first.
     Descending,
 }
 
@@ -24,11 +30,14 @@ impl CampaignOrder {
 }
 
 impl RaftGroup {
+    /// Schedules an early campaign if `peer` was the leader or no leader is known. Campaigns are staggered in `order`
+    /// to avoid split votes.
     pub(super) fn on_peer_down(&mut self, peer: Replica, order: CampaignOrder) {
         self.abort_handover(peer);
-        // A lease rests on the promise to help nobody into office for T_min.
+        // Leases rely on followers not electing another leader before the election timeout has passed.
         let can_campaign_early = self.config.mode == Mode::Elected && !self.config.lease;
-        // It may also be lost as a candidate, above all as the target of a transfer, after it has deposed the leader.
+        // The lost peer may also be the candidate that this replica voted for. The typical case is a transfer target
+        // that fails after it has deposed the leader.
         let leader_lost = self.leader.or(self.voted_for).is_none_or(|r| r == peer);
         if !can_campaign_early || self.role != Role::Follower || !leader_lost {
             return;
@@ -41,9 +50,13 @@ impl RaftGroup {
         self.schedule_campaign(self.now + limits::ELECTION_STAGGER * earlier_voters.count() as u32);
     }
 
-    /// Whether this replica stands instead of one that asks for its pre-vote. Of two that have lost their leader exactly one does, so
-    /// they do not split the votes, and one that was refused for noticing first learns that it is time to ask again. It does so once:
-    /// if it cannot win, it must not keep the other from winning.
+    /// Returns `true` if this replica should reject the pre-vote request from `other` and campaign itself.
+    ///
+    /// When two followers have both lost the leader, exactly one has priority, which avoids a split vote. It is the one
+    /// with the more up-to-date log, or else the first in `CampaignOrder`. This also restarts the campaign of a replica
+    /// that was rejected because it detected the loss before the others did.
+    ///
+    /// A replica uses its priority only once, so that a replica that cannot win does not block the other.
     pub(super) fn try_campaign_first(&mut self, other: Replica, pos: Position) -> bool {
         let (me, end, can_campaign) = (self.config.me, self.log.end(), self.can_campaign());
         let has_priority =
@@ -51,8 +64,11 @@ impl RaftGroup {
         self.follower_state.campaign_order.take_if(has_priority).is_some()
     }
 
-    /// What a pre-vote tells besides: that its sender leads no more, or that a transfer has deposed this leader without its hearing
-    /// of it. A pre-vote is not asked again before T_min, so to learn that later would cost as much.
+    /// Detects a lost leader from a pre-vote request with a higher epoch.
+    ///
+    /// Such a request shows either that its sender is no longer the leader, or that a transfer has deposed this leader
+    /// without its knowledge. The sender does not repeat the request before the election timeout, so learning this
+    /// later would delay the election by that long.
     pub(super) fn learn_from_pre_vote(&mut self, from: Replica, epoch: Epoch, pos: Position) {
         if self.config.mode != Mode::Elected || self.config.lease || epoch <= self.epoch {
             return;
@@ -64,18 +80,18 @@ impl RaftGroup {
         } else {
             return;
         }
-        // It has to refuse, so it stands itself.
+        // This replica must reject the sender because of its older log, so campaign instead.
         if self.log.end() > pos {
             self.schedule_campaign(self.now);
         }
     }
 
-    /// Unless it hears a leader, it asks for pre-votes then at the latest.
+    /// Schedules a pre-vote for no later than `at`. A message from a leader resets the timer as usual.
     pub fn schedule_campaign(&mut self, at: Instant) {
         self.election_at = self.election_at.min(at);
     }
 
-    /// Its process is about to end: it votes and follows, and begins no election.
+    /// Prevents this replica from starting elections. It still votes and replicates. Used during shutdown.
     pub fn stop_campaigning(&mut self) {
         self.campaigning_stopped = true;
         if self.role == Role::PreCandidate {
@@ -83,7 +99,7 @@ impl RaftGroup {
         }
     }
 
-    /// A transfer ends with the next [`super::group::Input::Tick`].
+    /// Makes the leadership transfer in progress, if any, time out at the next [`super::group::Input::Tick`].
     pub fn expire_transfer(&mut self) {
         if let Some(transfer) = self.leader_state.as_mut().and_then(|lead| lead.transfer.as_mut()) {
             transfer.deadline = self.now;

@@ -1,4 +1,7 @@
-//! The follower's side of replication: fetching, appending, cutting what diverged (cluster-and-raft 4.10).
+//! The follower's side of log replication (cluster-and-raft 4.10).
+//!
+//! Replication is pull-based. The follower reports its position in a `Fetch`, appends the `Items` that the leader
+//! returns, and truncates its log when the leader responds with `Diverged`.
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Op, RaftGroup, Role};
@@ -12,32 +15,38 @@ use wukong_base::mutants::RaftMutant;
 use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
-/// What only a follower keeps.
+/// The replication state of a follower.
 #[derive(Clone, Debug)]
 pub struct FollowerState {
+    /// Sequence number of the last [`Fetch`] sent.
     pub fetch_seq: u64,
-    /// When an unanswered fetch is repeated.
+    /// When to resend the pending fetch or snapshot request. `Instant::NEVER` if no response is expected.
     pub retry_at: Instant,
+    /// Delay before the next fetch retry. Doubles with each retry, and is reset to zero when the leader's items are
+    /// accepted.
     pub retry_backoff: Duration,
-    /// Newest beat of this epoch.
+    /// Highest heartbeat sequence number received in this epoch.
     pub heartbeat_seq: u64,
-    /// End of the leader's log, as it said last.
+    /// Highest last log index that the leader has reported in this epoch.
     pub leader_last_index: u64,
-    /// End of the log when a leader of this epoch last confirmed it.
+    /// The position up to which the log is known to match the leader's log. `None` until the leader of this epoch
+    /// confirms a match.
     pub validated: Option<Position>,
-    /// When the leader was last heard.
+    /// When the last message from the leader arrived. `None` if none has, or if the leader is known to be gone.
     pub last_contact: Option<Instant>,
-    /// The link to the leader broke, and none was heard since.
+    /// The order in which followers campaign. Set when the link to the leader goes down, and cleared when a leader
+    /// makes contact or this replica uses its priority.
     pub campaign_order: Option<super::fast_election::CampaignOrder>,
-    /// Bytes appended and not yet durable.
+    /// Bytes of entries appended since the last time that no write was in flight.
     pub unsynced_bytes: usize,
-    /// Damaged: the leader's end that makes this replica whole again, once it is reached.
+    /// The position that a corrupt replica must have on disk to become a normal follower again. `None` until the leader
+    /// has reported its log end.
     pub repair_target: Option<Position>,
-    /// First fetch sent after the damage was noticed.
+    /// Sequence number of the first fetch sent as a corrupt replica, or 0 if none was sent.
     pub repair_fetch_seq: u64,
-    /// The durable promise when this process began.
+    /// The durable epoch when the replica was loaded. A leader of an older epoch cannot set `repair_target`.
     pub repair_epoch_min: Epoch,
-    /// For the planted bug M13, which matches waiters by index only.
+    /// Proposals left over from an earlier leadership. Used only by the `WaiterByIndex` mutant (M13).
     pub orphan_proposals: Vec<Proposal>,
 }
 
@@ -62,7 +71,7 @@ impl Default for FollowerState {
 }
 
 impl FollowerState {
-    /// What was learned from an older leader counts for nothing.
+    /// Clears the state that refers to the previous leader.
     pub fn reset_for_new_epoch(&mut self) {
         self.retry_at = Instant::NEVER;
         self.retry_backoff = Duration::ZERO;
@@ -76,11 +85,11 @@ impl FollowerState {
 }
 
 impl RaftGroup {
-    /// States this replica's position to the leader.
+    /// Sends a `Fetch` with this replica's position to the leader, and arms the retry timer if a response is required.
     pub(super) fn fetch(&mut self) {
         let Some(leader) = self.leader else { return };
         if self.is_installing() && self.follower_state.retry_at == Instant::NEVER {
-            // The leader was given up in the middle of its snapshot, and is heard again.
+            // Contact with the leader was lost during a snapshot download and is now restored.
             return self.resume_install();
         }
         if !matches!(self.role, Role::Follower | Role::Corrupt) || self.is_installing() || leader == self.config.me {
@@ -139,7 +148,7 @@ impl RaftGroup {
         }
     }
 
-    /// The leader's commit index counts as far as this log is known to be the leader's.
+    /// Advances the commit index to the leader's `hw`, but only as far as the log is known to match the leader's log.
     fn update_hw_from_leader(&mut self, hw: u64) {
         let validated = self.follower_state.validated;
         let validated = self.config.mutate(RaftMutant::HwUnvalidated, validated, Some(self.log.end()));
@@ -164,7 +173,7 @@ impl RaftGroup {
         if !self.accept_leader(from) {
             return;
         }
-        // Late news from before the group settled wakes nobody.
+        // A delayed message that was sent before the group quiesced must not wake the replica.
         let end = self.log.end();
         self.assigned.quiesced =
             was_quiesced && self.follower_state.validated == Some(end) && leader_last_index <= end.index;
@@ -173,7 +182,8 @@ impl RaftGroup {
             return;
         }
         if prev != self.log.end() {
-            // Late; or the leader does not know the position, because this replica restarted, or its word was lost.
+            // Either the message is delayed, or the leader does not know the current position because this replica
+            // restarted or a fetch was lost.
             let duplicate = !items.is_empty() && prev < self.log.end() && !self.assigned.quiesced;
             if self.follower_state.retry_at == Instant::NEVER && (self.follower_state.validated.is_none() || duplicate)
             {
@@ -181,10 +191,10 @@ impl RaftGroup {
             }
             return;
         }
-        // A new leader has the entries: no snapshot is needed.
+        // A new leader still has the required entries, so cancel any snapshot download.
         self.install = None;
         if self.follower_state.unsynced_bytes > self.config.bounds.unsynced_bytes {
-            // Not taken, so that memory stays bounded; fetched again when the disk caught up.
+            // Drop the items to bound memory use. They are fetched again when the pending writes complete.
             return;
         }
         let has_items = !items.is_empty();
@@ -209,13 +219,16 @@ impl RaftGroup {
         }
     }
 
-    /// It has what is not known to be committed: its word that it is durable may have been lost, and where nobody beats nothing
-    /// else would ask for it again.
+    /// Returns `true` if this is an assigned replica with entries that are not known to be committed.
+    ///
+    /// The replica must keep retrying its fetch. The fetch that acknowledged the entries may have been lost, and
+    /// assigned groups have no periodic heartbeats that would trigger another.
     fn is_awaiting_commit(&self) -> bool {
         self.config.mode == Mode::Assigned && self.hw < self.log.end().index
     }
 
-    /// Epochs do not fall, each begins with its mark, indexes follow each other.
+    /// Returns `true` if `items` are a valid continuation of the log: epochs never decrease, each epoch starts with its
+    /// marker, and indexes are consecutive.
     fn can_append(&self, items: &[Item]) -> bool {
         let mut end = self.log.end();
         items.iter().all(|item| match item {
@@ -257,7 +270,7 @@ impl RaftGroup {
         self.persist([Op::Append(items.into())]);
     }
 
-    /// More of the log is durable: the leader hears of it at once.
+    /// Reports a new durable position to the leader immediately.
     pub(super) fn on_follower_durable(&mut self) {
         if self.journal.is_idle() {
             self.follower_state.unsynced_bytes = 0;
@@ -276,11 +289,12 @@ impl RaftGroup {
             new_end,
             self.log.end_after_truncate_by_index(new_end, keep),
         );
-        // What a snapshot stands for can't be cut: it was committed.
+        // Committed entries, including those covered by a snapshot, must never be truncated.
         if new_end.index < self.hw || new_end == self.log.end() {
             if self.role != Role::Corrupt {
                 self.alarm(Alarm::TruncateBelowCommit);
-                // One of the two lost what was committed; this one must not help to decide which.
+                // Either the leader or this replica has lost committed entries. It is unknown which, so this replica
+                // stops voting and no longer counts toward a quorum.
                 self.role = Role::Corrupt;
                 self.emit_role();
             }
@@ -301,7 +315,7 @@ impl RaftGroup {
         self.tail.truncate(end.index, &mut self.truncated);
         self.config_history.roll_back(end.index);
         self.follower_state.validated = None;
-        // What they claim is about to go.
+        // Held fetches report positions that this truncation removes.
         self.journal.discard(|m| matches!(m.message, Message::Fetch(_)));
         self.persist([Op::Truncate(end)]);
     }
@@ -313,7 +327,7 @@ impl RaftGroup {
                 self.follower_state.retry_at = Instant::NEVER;
                 self.emit_role();
             }
-            // Nobody needs this replica's votes; if that changes, a leader will call.
+            // The group no longer needs this replica. If it is added again, the leader will contact it.
             RefuseKind::Removed if self.config.mode == Mode::Elected => {
                 self.election_at = self.now + self.config.timing.election_timeout * 60;
                 if matches!(self.role, Role::PreCandidate | Role::Candidate) {
@@ -321,12 +335,16 @@ impl RaftGroup {
                 }
                 self.follower_state.retry_at = Instant::NEVER;
             }
-            // A repetition is armed already.
+            // The retry timer is already running.
             _ => {}
         }
     }
 
-    /// Damaged: what has to be reached before this replica counts again (4.25).
+    /// Sets the position that a corrupt replica must reach before it counts toward a quorum again (cluster-and-raft
+    /// 4.25).
+    ///
+    /// The target is the leader's log end, taken from the response to a fetch that was sent after the corruption was
+    /// detected.
     fn set_repair_target(&mut self, leader_last_index: u64, fetch_seq: u64) {
         if self.role != Role::Corrupt || self.follower_state.repair_target.is_some() {
             return;
@@ -351,7 +369,8 @@ impl RaftGroup {
         }
     }
 
-    /// The planted bug M13: whoever waits at an index is content with any entry there.
+    /// Implements the `WaiterByIndex` mutant (M13): reports a proposal as committed when any entry at its index
+    /// commits.
     fn commit_orphan_proposals(&mut self) {
         let hw = self.hw;
         while let Some(i) = self.follower_state.orphan_proposals.iter().position(|p| p.last <= hw) {

@@ -1,5 +1,7 @@
-//! One replica of one replication group, as a steppable machine (cluster-and-raft 4.1 to 4.20). It routes; each concern has a
-//! room of its own beside it.
+//! [`RaftGroup`], the state machine of one Raft replica (cluster-and-raft 4.1 to 4.20).
+//!
+//! This module defines the state and dispatches inputs and messages. Sibling modules implement the handlers, such as
+//! elections, replication and snapshots.
 
 pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output, Report};
 pub use super::setup::{Bounds, GroupConfig, StoredState, Timing};
@@ -21,79 +23,102 @@ use wukong_base::ids::{Epoch, Incarnation, Position};
 use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
-/// How a group gets its leader.
+/// How a group's leader is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// By votes (node and slot groups).
+    /// The replicas elect the leader, as in the Raft paper. Slot groups use this mode.
     Elected,
-    /// By the slot state machine, after a fence round (channel groups).
+    /// The slot's state machine assigns the leader after fencing a quorum of replicas. Channel groups use this mode.
     Assigned,
 }
 
+/// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
+    /// Replicates the leader's log. Learners also have this role.
     Follower,
+    /// Collects pre-votes, without having incremented its epoch.
     PreCandidate,
+    /// Has incremented its epoch and collects votes.
     Candidate,
+    /// Accepts proposals and replicates them to the other members.
     Leader,
-    /// Lost what it had acknowledged: neither votes nor counts until it is repaired (4.25).
+    /// Has lost entries that it had acknowledged. The replica neither votes nor counts toward a quorum until it has
+    /// caught up with the leader (cluster-and-raft 4.25).
     Corrupt,
-    /// A write failed: nothing is said any more, the process has to end (P9).
+    /// A write has failed. The replica sends no more messages, and the process must exit (cluster-and-raft 4.4, P9).
     Failed,
 }
 
-/// See the module.
+/// One replica of a Raft group, as a sans-IO state machine.
 ///
-/// Fields lie in memory as they stand here: what a leader's every step touches first, so that it is few cache lines.
+/// The application passes inputs to [`Self::step`], executes the outputs from [`Self::poll_output`] in order, and
+/// passes [`Input::Tick`] when [`Self::deadline`] is reached.
+///
+/// The layout is `repr(C)`. The fields that a leader uses in every step come first, so that a step touches few cache
+/// lines.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub struct RaftGroup {
     pub(super) role: Role,
-    /// It stands no more.
+    /// Whether `stop_campaigning` was called.
     pub(super) campaigning_stopped: bool,
     pub(super) config: Arc<GroupConfig>,
     pub(super) epoch: Epoch,
     pub(super) now: Instant,
+    /// The commit index (high watermark).
     pub(super) hw: u64,
+    /// Index up to which the leader's application has distributed the committed entries.
     pub(super) distributed: u64,
+    /// `Some` while this replica is the leader.
     pub(super) leader_state: Option<alloc::boxed::Box<LeaderState>>,
     pub(super) log: Log,
     pub(super) journal: Journal,
     pub(super) tail: Tail,
-    /// The write of my own vote.
+    /// The pending write of this candidate's vote for itself.
     pub(super) self_vote_write: Option<WriteToken>,
+    /// When the election timer expires.
     pub(super) election_at: Instant,
     pub(super) assigned: AssignedState,
     pub(super) forwarded_reads: ForwardedReads,
+    /// Outputs that the application has not polled yet.
     pub(super) out: VecDeque<Output>,
+    /// The snapshot installation in progress, if any.
     pub(super) install: Option<SnapshotInstall>,
     pub(super) voted_for: Option<Replica>,
     pub(super) leader: Option<Replica>,
-    /// Entries that a truncation took, until the owner asks.
+    /// Entries removed by the last truncation, kept for `take_truncated`.
     pub(super) truncated: Vec<Entry>,
     pub(super) config_history: ConfigHistory,
+    /// The latest snapshot, which is offered to followers that need compacted entries.
     pub(super) snapshot: Option<Arc<Snapshot>>,
     pub(super) follower_state: FollowerState,
-    /// Answers to my vote or pre-vote requests.
+    /// Responses in the current vote or pre-vote round. `true` means granted.
     pub(super) votes: Vec<(Replica, bool)>,
     pub(super) transfer: Option<super::message::TransferToken>,
     pub(super) started_at: Instant,
+    /// State of the random number generator.
     pub(super) rng: u64,
-    /// Newest incarnation seen of each store.
+    /// Highest incarnation seen from each peer.
     pub(super) incarnations: Vec<(Replica, Incarnation)>,
+    /// ID of the next `Output::ReadLog` request.
     pub(super) next_request: u64,
 }
 
 impl RaftGroup {
-    /// A replica never starts as leader (D6), whatever it led before.
+    /// Creates a replica from its stored state.
+    ///
+    /// A replica never starts as leader, even if it was the leader before the restart (cluster-and-raft 4.0, D6).
     ///
     /// # Panics
-    /// `stored` contradicts itself.
+    ///
+    /// Panics if `stored` is inconsistent: `hw` is beyond the end of a log that is not marked corrupt, `tail` has a gap
+    /// or does not end at the end of the log, or `configs` is empty.
     #[must_use]
     pub fn new(config: impl Into<Arc<GroupConfig>>, stored: StoredState, now: Instant) -> Self {
         let config = config.into();
         let end = stored.log.end();
-        assert!(stored.hw <= end.index || stored.corrupt, "commit hint beyond the log's end");
+        assert!(stored.hw <= end.index || stored.corrupt, "stored commit index is beyond the end of the log");
         let rng = config.seed;
         let mut group = Self {
             role: if stored.corrupt { Role::Corrupt } else { Role::Follower },
@@ -131,8 +156,11 @@ impl RaftGroup {
         group
     }
 
-    /// An owner that forgets a replica and loads it again in the same process: leaders take its fetches for old ones unless their
-    /// numbers go on. `from` is at least the number of fetches of this process so far.
+    /// Sets the sequence number after which this replica's fetches continue.
+    ///
+    /// Call this when the same process reloads an evicted replica. Otherwise the numbers restart at 1 and the leader
+    /// ignores the fetches as stale. `seq` must be at least the highest number that this process has sent for the
+    /// group.
     pub fn set_fetch_seq(&mut self, seq: u64) {
         self.follower_state.fetch_seq = seq;
     }
@@ -141,7 +169,7 @@ impl RaftGroup {
         if self.config.mode == Mode::Elected {
             self.reset_election_timer();
             if self.membership().voters == [self.config.me] {
-                // Nobody to wait for.
+                // The only voter can campaign immediately.
                 self.election_at = self.now;
             }
             if self.config.has_mutant(RaftMutant::SameEpochRestart)
@@ -153,7 +181,12 @@ impl RaftGroup {
         }
     }
 
-    /// Total: never fails, whatever peers send. Panics only where the owner breaks its contract.
+    /// Processes one input at time `now`. The resulting outputs are available from [`Self::poll_output`].
+    ///
+    /// # Panics
+    ///
+    /// Panics only if the application violates the interface, for example by completing writes out of order. Messages
+    /// from peers never cause a panic.
     pub fn step(&mut self, now: Instant, input: Input) {
         self.now = self.now.max(now);
         if self.role == Role::Failed {
@@ -186,7 +219,7 @@ impl RaftGroup {
         self.send_held_messages();
     }
 
-    /// After a failed write: only those who ask are answered.
+    /// Handles an input in the `Failed` role: rejects proposals, transfers and reads, and ignores everything else.
     fn refuse_after_failure(&mut self, input: &Input) {
         match *input {
             Input::Propose { ctx, .. } | Input::ProposeConfig { ctx, .. } | Input::Transfer { ctx, .. } => {
@@ -197,19 +230,22 @@ impl RaftGroup {
         }
     }
 
-    /// The same for an owner of many groups: outputs go into its queue, so that a quiet group keeps no memory for them.
+    /// Like [`Self::step`], but appends the outputs to `out`.
+    ///
+    /// An application with many groups can share one queue, so that idle groups hold no memory for outputs.
     pub fn step_into(&mut self, now: Instant, input: Input, out: &mut VecDeque<Output>) {
         core::mem::swap(&mut self.out, out);
         self.step(now, input);
         core::mem::swap(&mut self.out, out);
     }
 
+    /// Returns the next output, or `None` if there is none. The application must execute outputs in this order.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.out.pop_front()
     }
 
-    /// When it next wants [`Input::Tick`]; NEVER while nothing is outstanding.
+    /// Returns when the next [`Input::Tick`] is due, or `Instant::NEVER` if no timer is running.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let election_deadline = if self.can_campaign() { self.election_at } else { Instant::NEVER };
@@ -221,7 +257,7 @@ impl RaftGroup {
         role_deadline.min(self.forwarded_reads.deadline()).min(self.handover_deadline())
     }
 
-    /// The config in force here.
+    /// Returns the active membership configuration, which may be uncommitted.
     #[must_use]
     pub fn membership(&self) -> &Arc<Config> {
         match self.config.mode {
@@ -296,6 +332,7 @@ impl RaftGroup {
         }
     }
 
+    /// Records the sender's incarnation. Returns `false` if the message comes from an older process of that replica.
     fn accept_incarnation(&mut self, from: Replica, incarnation: Incarnation) -> bool {
         match self.incarnations.iter_mut().find(|(r, _)| *r == from) {
             Some((_, known)) if *known > incarnation => false,
@@ -304,7 +341,7 @@ impl RaftGroup {
                 true
             }
             None => {
-                // Only members and those who join are ever heard of.
+                // The list stays small, because only members and joining replicas send messages.
                 self.incarnations.push((from, incarnation));
                 true
             }
@@ -338,7 +375,8 @@ impl RaftGroup {
         }
     }
 
-    /// Nothing is claimed any more, ever: what the disk has is unknown.
+    /// Enters the `Failed` role permanently. After a failed write the contents of the disk are unknown, so the replica
+    /// must not acknowledge anything.
     fn on_persist_failed(&mut self, token: WriteToken) {
         if self.config.has_mutant(RaftMutant::SyncErrorIgnored) {
             return self.on_persisted(token);
@@ -352,7 +390,9 @@ impl RaftGroup {
         self.emit_role();
     }
 
-    /// A higher epoch: promised before anything of it leaves (P6).
+    /// Moves to a higher epoch as a follower and persists the hard state.
+    ///
+    /// Messages of the new epoch are held until that write is durable (cluster-and-raft 4.4, P6).
     pub(super) fn adopt_epoch(&mut self, epoch: Epoch) {
         debug_assert!(epoch > self.epoch, "epochs rise");
         self.journal.discard(|m| m.epoch < epoch);
@@ -378,6 +418,7 @@ impl RaftGroup {
         self.emit_role();
     }
 
+    /// Asks the application to write `ops`. The caller must already have applied them to the in-memory log.
     pub(super) fn persist(&mut self, ops: impl IntoIterator<Item = Op>) -> WriteToken {
         let ops: Ops = ops.into_iter().collect();
         let has_hard_state = ops.iter().any(|op| matches!(op, Op::HardState { .. }));
@@ -386,7 +427,7 @@ impl RaftGroup {
         token
     }
 
-    /// Sends now, or as soon as the newest promise is durable (P1, P2, P3, P6).
+    /// Sends a message, or holds it until the latest hard state is durable (cluster-and-raft 4.4, P1, P2, P3 and P6).
     pub(super) fn send(&mut self, to: Replica, message: Message) {
         let envelope = Envelope {
             from: self.config.me,
@@ -418,7 +459,8 @@ impl RaftGroup {
         }
     }
 
-    /// What a fence is told is true at the moment it leaves (P3).
+    /// Fills in a `FenceResp` with the current state, which must be accurate at the time of sending (cluster-and-raft
+    /// 4.4, P3). Other messages are returned unchanged.
     fn with_fence_state(&self, mut m: Envelope) -> Envelope {
         if let Message::FenceResp { durable, hw, corrupt } = &mut m.message {
             (*durable, *hw) = (self.reported_durable(), self.hw);
@@ -427,7 +469,7 @@ impl RaftGroup {
         m
     }
 
-    /// The durable end that this replica claims (P4).
+    /// Returns the position that this replica reports as durable (cluster-and-raft 4.4, P4).
     pub(super) fn reported_durable(&self) -> Position {
         if self.config.has_mutant(RaftMutant::LogEndTreatedAsDurable) {
             return self.log.end();
@@ -446,7 +488,7 @@ impl RaftGroup {
         self.out.push_back(Output::Alarm(alarm));
     }
 
-    /// The commit index moves; it never moves back.
+    /// Raises the commit index to `hw`. Returns `false` and does nothing if it is already at least that high.
     pub(super) fn advance_hw(&mut self, hw: u64) -> bool {
         if hw <= self.hw {
             return false;
@@ -455,14 +497,15 @@ impl RaftGroup {
         if self.config.mode == Mode::Elected {
             self.config_history.commit_to(hw);
         }
-        // Who has nobody to serve keeps nothing: entries may hold the whole frame in memory that they came in.
+        // Only a leader with peers caches committed entries. An entry can keep the whole network frame that it arrived
+        // in allocated.
         let has_peers = self.leader_state.as_ref().is_some_and(|l| !l.peers.is_empty());
         self.tail.trim(hw, if has_peers { self.config.bounds.tail_bytes } else { 0 });
         self.out.push_back(Output::Committed { hw });
         true
     }
 
-    /// SplitMix64.
+    /// Returns the next pseudorandom number (`SplitMix64`).
     pub(super) fn random(&mut self) -> u64 {
         self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.rng ^ (self.rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

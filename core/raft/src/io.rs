@@ -1,4 +1,6 @@
-//! What a replica and its owner say to each other.
+//! The inputs and outputs of a `RaftGroup`.
+//!
+//! They are the interface between a replica and its application, which is the slot or channel that performs the I/O.
 
 use super::config::{Config, Replica};
 use super::group::Role;
@@ -11,233 +13,341 @@ use smallvec::SmallVec;
 use wukong_base::ids::{Epoch, Position};
 use wukong_base::replica::Assignment;
 
-/// What enters a group.
+/// An event or request that the application passes to a replica.
 #[derive(Clone, Debug)]
 pub enum Input {
+    /// A message from another replica.
     Message(Envelope),
-    /// `deadline` has passed. An early one does nothing.
+    /// The replica's deadline has passed. An early tick is harmless.
     Tick,
-    /// This write is durable, and all before it: a sync that took several is reported once.
+    /// This write and all earlier writes are durable. One notification is enough for a sync that covers several writes.
     Persisted(WriteToken),
+    /// This write failed. The replica enters [`Role::Failed`] permanently.
     PersistFailed(WriteToken),
-    /// Answer to [`Output::ReadLog`]; None: the disk could not.
+    /// The response to [`Output::ReadLog`].
     LogRead {
+        /// The ID from the request.
         request: u64,
+        /// The entries in index order, or `None` if the read failed.
         entries: Option<Vec<Entry>>,
     },
+    /// Proposes new entries. The result is an [`Output::Outcome`].
     Propose {
+        /// A request ID chosen by the application and returned with the outcome.
         ctx: u64,
+        /// The payloads, one per entry. An empty batch is rejected.
         batch: Batch,
     },
+    /// Proposes a membership change in an elected group. The result is an [`Output::Outcome`].
     ProposeConfig {
+        /// A request ID chosen by the application and returned with the outcome.
         ctx: u64,
+        /// The change to apply to the active configuration.
         change: super::config::ConfChange,
     },
+    /// Transfers the leadership of an elected group.
+    ///
+    /// The outcome is [`Outcome::Unknown`] if the leader steps down, and [`Outcome::Refused`] if the transfer is
+    /// rejected or times out.
     Transfer {
+        /// A request ID chosen by the application and returned with the outcome.
         ctx: u64,
+        /// The voter that should become the leader.
         target: Replica,
     },
-    /// A linearizable read.
+    /// Requests a linearizable read (Raft's `ReadIndex`). A follower forwards the request to the leader. The result is
+    /// an [`Output::ReadReady`].
     Read {
+        /// A request ID chosen by the application and returned with the result.
         ctx: u64,
     },
-    /// A read by lease; elected leaders only.
+    /// Requests a read that relies on the leader's lease instead of a heartbeat round. Only an elected leader with
+    /// leases enabled accepts it. The result is an [`Output::ReadReady`].
     LeaseRead {
+        /// A request ID chosen by the application and returned with the result.
         ctx: u64,
     },
-    /// The owner made a snapshot; what is before it may be dropped from the log, except `keep` entries.
+    /// The application has taken a snapshot. The replica compacts the log and offers the snapshot to followers that
+    /// need it.
     SnapshotTaken {
+        /// The snapshot's metadata. It is ignored unless its base is a committed position in the log.
         snapshot: Arc<Snapshot>,
+        /// Number of entries to retain at and below the snapshot's base.
         keep: u64,
     },
-    /// The owner needs no entry up to here, and drops them. Of those that a member may lack the last `keep` stay: who lacks more
-    /// begins at a snapshot. For who has taken one, more stay (`limits::SNAPSHOT_CATCH_UP_FACTOR`).
+    /// Compacts the log, because the application no longer needs the entries up to `upto`.
     Compact {
+        /// Index of the last entry that may be removed.
         upto: u64,
+        /// Maximum number of entries at and below `upto` to retain for members that may still need them.
+        ///
+        /// A member that lags further needs a snapshot. For a member that is catching up after a snapshot, the limit is
+        /// multiplied by `limits::SNAPSHOT_CATCH_UP_FACTOR`.
         keep: u64,
     },
-    /// Answer to [`Output::ReadSnapshot`]; None: there is no such snapshot any more.
+    /// The response to [`Output::ReadSnapshot`].
     SnapshotRead {
+        /// The follower that requested the chunk.
         to: Replica,
+        /// The ID of the snapshot.
         id: u64,
+        /// Byte offset of the chunk in the snapshot.
         offset: u64,
+        /// The data and whether it is the last chunk, or `None` if the snapshot no longer exists.
         chunk: Option<(Bytes, bool)>,
     },
-    /// A chunk was written (`Ok(false)`), the whole snapshot is there and whole (`Ok(true)`), or it is not (`Err`).
+    /// The response to [`Output::WriteSnapshot`].
     SnapshotWritten {
+        /// The ID of the snapshot.
         id: u64,
+        /// `Ok(false)` if the chunk was written and more are needed, `Ok(true)` if the snapshot is complete and intact,
+        /// and `Err` if it is corrupt.
         outcome: Result<bool, ()>,
     },
-    /// The state machine now stands at the snapshot's base.
+    /// The response to [`Output::Restore`]: the state machine has been restored from the snapshot.
     Restored,
-    /// Assigned mode: what the slot says.
+    /// A committed assignment from the slot. Assigned mode only.
     Assign(Arc<Assignment>),
-    /// Assigned mode: this process leads the assignment's epoch, settled, forgot the replica, and goes on (4.19).
+    /// Resumes leading the assignment's epoch after this process quiesced, evicted and reloaded the replica. Assigned
+    /// mode only (cluster-and-raft 4.19).
     Resume(Arc<Assignment>),
-    /// Assigned mode: give the leadership to `target` (4.18, Handover).
+    /// Starts handing leadership over to another replica. Assigned mode only (cluster-and-raft 4.18).
     Handover {
+        /// The voter that should become the leader.
         target: Replica,
     },
     /// A peer is reachable again.
     PeerUp(Replica),
-    /// The link to a peer broke. Elected mode: if that one leads or nobody does, followers stand at once, in this order. Assigned mode:
-    /// a handover to it is given up.
+    /// The link to a peer went down.
+    ///
+    /// In elected mode, followers campaign without waiting for the election timeout if the peer was the leader or no
+    /// leader is known. In assigned mode, a handover to the peer is aborted.
     PeerDown {
+        /// The unreachable peer.
         peer: Replica,
+        /// The order in which the followers campaign.
         order: super::fast_election::CampaignOrder,
     },
-    /// Assigned mode: a peer was found to lack something that this leader may not know of (4.19).
+    /// Wakes the leader to replicate to a peer that was found to be missing entries, for example by anti-entropy.
+    /// Assigned mode only (cluster-and-raft 4.19).
     WakeForRepair(Replica),
 }
 
-/// Entries of one proposal.
+/// The entry payloads of one proposal.
 pub type Batch = SmallVec<[Bytes; 1]>;
 
-/// What one write holds, in this order.
+/// The operations of one write, in the order in which they must be applied.
 pub type Ops = SmallVec<[Op; 1]>;
 
-/// What one append adds to a log.
+/// The entries and epoch markers that one append adds to the log.
 pub type Items = SmallVec<[Item; 1]>;
 
-/// A part of a write.
+/// One storage operation in an [`Output::Persist`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
+    /// Stores the current epoch and vote.
     HardState {
+        /// The current epoch.
         epoch: Epoch,
+        /// The candidate that this replica voted for in `epoch`, if any.
         voted_for: Option<Replica>,
     },
+    /// Appends entries and epoch markers to the log.
     Append(Items),
-    /// Keep the log up to here.
+    /// Removes all entries and epoch markers after this position.
     Truncate(Position),
-    /// The log begins after the snapshot; everything else is gone, unless it continues it (`keep_log`).
+    /// Makes a received snapshot the new base of the log.
     ApplySnapshot {
+        /// The metadata of the received snapshot.
         snapshot: Arc<Snapshot>,
+        /// Whether to retain the entries after the snapshot's base. If `false`, the entire log is discarded.
         keep_log: bool,
     },
-    /// Drop the log up to here; it is part of the snapshot.
+    /// Removes a committed prefix of the log.
     Compact {
+        /// Position of the last removed entry, which becomes the base of the log.
         base: Position,
+        /// The configuration that was active at `base`.
         config: Arc<Config>,
+        /// Log index of `config`.
         config_index: u64,
     },
+    /// Stores the commit index, so that the replica starts from it when it is loaded again.
     CommitHint {
+        /// The current commit index.
         hw: u64,
     },
 }
 
-/// What became of a proposal.
+/// The result of a proposal or a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
+    /// All entries of the proposal are committed.
     Committed {
+        /// Index of the first entry.
         first: u64,
+        /// Index of the last entry.
         last: u64,
+        /// The epoch in which the entries were appended.
         epoch: Epoch,
     },
-    /// It may have been stored or not: retry with the same key.
+    /// The leader stepped down or failed, and the proposal may or may not commit. Retry with the same deduplication
+    /// key.
     Unknown,
-    /// Never appended.
+    /// The request was rejected and nothing was appended.
     Refused {
+        /// The reason for the rejection.
         kind: RefuseKind,
+        /// The current leader, if it is known and is another replica.
         leader: Option<Replica>,
     },
 }
 
-/// Something that must not happen, or that an operator has to know.
+/// A violated invariant or a data loss that the operator must know about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
-    /// A follower claims more of this epoch than its leader has.
+    /// A follower reported a durable index in the current epoch that is beyond the end of the leader's log.
     FollowerAhead,
-    /// A store acknowledged items and lost them.
+    /// A follower restarted without entries that it had acknowledged.
     AckedEntriesLost,
-    /// A leader's answer would cut what is committed.
+    /// The leader requested a truncation that would remove committed entries or cannot be applied. The follower enters
+    /// [`Role::Corrupt`].
     TruncateBelowCommit,
+    /// This leader received a message from another leader of the same epoch.
     TwoLeaders,
+    /// The leader sent items that are not a valid continuation of the log.
     InvalidItems,
 }
 
-/// What an assigned leader tells the slot leader.
+/// A status report from the leader of an assigned group to the slot leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The epoch's mark is committed.
+    /// The epoch marker is committed, so the leader is established.
     Ready {
+        /// The leader's epoch.
         epoch: Epoch,
     },
+    /// The epoch marker is committed under a joint configuration, so the slot may leave joint consensus.
     JointStable {
+        /// The leader's epoch.
         epoch: Epoch,
+        /// Version of the joint configuration.
         config_version: u64,
     },
-    /// A learner lacks little enough to become a voter.
+    /// A learner has caught up enough to be promoted to voter.
     CaughtUp {
+        /// The leader's epoch.
         epoch: Epoch,
+        /// The learner that has caught up.
         learner: Replica,
     },
-    /// Fenced itself at this end; the target holds all of it.
+    /// The leader has stepped down for a handover, and the target has its entire log on disk.
     HandoverReady {
+        /// The epoch that the leader gave up.
         epoch: Epoch,
+        /// The final position of the log in `epoch`.
         end: Position,
+        /// The voter that should lead the next epoch.
         target: Replica,
     },
-    /// Fenced itself, and nothing came of it.
+    /// The assigned leader cannot lead this epoch, so the slot must start a new one. This happens, for example, when a
+    /// handover does not complete after the leader has stepped down.
     NeedElect {
+        /// The epoch that has no working leader.
         epoch: Epoch,
     },
 }
 
-/// What leaves a group. FIFO.
+/// A request or notification from a replica to the application. Outputs must be handled in order.
 #[derive(Clone, Debug)]
 pub enum Output {
+    /// Sends a message to another replica. Delivery may fail, because the protocol tolerates message loss.
     Send(Envelope),
+    /// Writes to stable storage. Writes must be applied in order, and are completed with [`Input::Persisted`] or
+    /// [`Input::PersistFailed`].
     Persist {
+        /// Identifies the write in the completion.
         token: WriteToken,
+        /// The operations to apply.
         ops: Ops,
     },
+    /// Reads entries that a follower needs and that are no longer in memory. The response is [`Input::LogRead`].
     ReadLog {
+        /// The ID to return in the response.
         request: u64,
+        /// Index of the first entry to read.
         from: u64,
+        /// Index of the last entry to read (inclusive).
         to: u64,
+        /// Size limit of the response in bytes. The response may end before `to`, but must contain at least one entry.
         max_bytes: usize,
     },
-    /// Everything up to here is committed: apply it, as far as it is durable here.
+    /// The commit index has advanced. The application should apply the committed entries that are durable locally.
     Committed {
+        /// The new commit index.
         hw: u64,
     },
+    /// The result of [`Input::Propose`], [`Input::ProposeConfig`] or [`Input::Transfer`].
     Outcome {
+        /// The ID from the request.
         ctx: u64,
+        /// Whether the request was committed, was rejected or has an unknown result.
         outcome: Outcome,
     },
-    /// A read may be served once everything up to `index` is applied.
+    /// The result of [`Input::Read`] or [`Input::LeaseRead`].
     ReadReady {
+        /// The ID from the request.
         ctx: u64,
+        /// The index that must be applied before the read is served, or the reason for the rejection.
         index: Result<u64, RefuseKind>,
     },
+    /// The epoch, the role or the known leader may have changed.
     Role {
+        /// The current epoch.
         epoch: Epoch,
+        /// This replica's current role.
         role: Role,
+        /// The leader of `epoch`, or `None` if it is unknown.
         leader: Option<Replica>,
     },
-    /// A follower must begin at a snapshot, and there is none.
+    /// A follower needs a snapshot, and no usable one exists. The application should take one and pass
+    /// [`Input::SnapshotTaken`].
     SnapshotNeeded {
+        /// The follower that needs the snapshot.
         to: Replica,
     },
+    /// Reads a snapshot chunk for a follower. The response is [`Input::SnapshotRead`].
     ReadSnapshot {
+        /// The follower that requested the chunk.
         to: Replica,
+        /// The ID of the snapshot.
         id: u64,
+        /// Byte offset of the chunk in the snapshot.
         offset: u64,
     },
+    /// Stores a snapshot chunk received from the leader. The response is [`Input::SnapshotWritten`].
     WriteSnapshot {
+        /// The snapshot that the chunk belongs to.
         snapshot: Arc<Snapshot>,
+        /// Byte offset of the chunk in the snapshot.
         offset: u64,
+        /// The chunk's data.
         bytes: Bytes,
+        /// Whether this is the last chunk.
         last: bool,
     },
-    /// The log was based on this snapshot, durably: bring the state machine there.
+    /// Restores the state machine from a received snapshot. The response is [`Input::Restored`].
     Restore {
+        /// The snapshot, which is already the durable base of the log.
         snapshot: Arc<Snapshot>,
     },
+    /// Sends a report to the slot leader. Assigned mode only.
     Report(Report),
-    /// Nothing is outstanding; the owner may forget this replica after writing the head row. `lagging` voters lack something.
+    /// The leader has quiesced the group. The application may evict the replica after writing the channel's head row.
     Quiesced {
+        /// The peers that did not acknowledge `Quiesce` and may be missing entries.
         lagging: Vec<Replica>,
     },
+    /// Reports a condition that the operator must know about.
     Alarm(Alarm),
 }

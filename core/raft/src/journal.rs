@@ -1,34 +1,41 @@
-//! What of a replica's log is durable, and which messages wait for the disk (P-rules of cluster-and-raft 4.4).
+//! Tracks a replica's in-flight writes, to enforce the durability rules of cluster-and-raft 4.4.
+//!
+//! The journal computes how much of the log is durable, and holds outgoing messages until the hard state (epoch and
+//! vote) is on disk.
 
 use super::message::Envelope;
 use alloc::collections::VecDeque;
 use wukong_base::ids::Position;
 
-/// Numbers the writes of one replica, from 1.
+/// The sequence number of a write. Each replica numbers its writes from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteToken(pub u64);
 
-/// Writes in flight, in order, and the messages that must not leave before one of them is durable.
+/// The in-flight writes of a replica, and the messages that wait for one of them to become durable.
 #[derive(Clone, Debug, Default)]
 pub struct Journal {
     last_started: WriteToken,
     last_done: WriteToken,
-    /// The write that holds the newest promise (Hard).
+    /// The latest write that contains a hard state.
     hard_state_write: WriteToken,
-    /// Log end after each write in flight.
+    /// Each in-flight write with the log end after that write, oldest first.
     in_flight: VecDeque<(WriteToken, Position)>,
-    /// Log end after the last durable write.
+    /// The log end after the last completed write.
     durable_end: Position,
+    /// Outgoing messages in send order, each with the write that must complete first.
     held_messages: VecDeque<(WriteToken, Envelope)>,
 }
 
 impl Journal {
+    /// Creates a journal for a log that is durable up to `end`, with no writes in flight.
     #[must_use]
     pub fn recover(end: Position) -> Self {
         Self { durable_end: end, ..Self::default() }
     }
 
-    /// Starts a write after which the log ends at `end`.
+    /// Registers a write after which the log ends at `end`, and returns its token.
+    ///
+    /// `has_hard_state` is `true` if the write changes the epoch or the vote.
     pub fn start_write(&mut self, end: Position, has_hard_state: bool) -> WriteToken {
         self.last_started.0 += 1;
         if has_hard_state {
@@ -38,57 +45,63 @@ impl Journal {
         self.last_started
     }
 
-    /// A write in flight is durable, and so are all before it: one sync may have taken several.
+    /// Marks the write `token` and all earlier writes as durable. One sync can cover several writes.
     ///
     /// # Panics
-    /// Completions out of order: the driver broke its contract.
+    ///
+    /// Panics if the write was never started or is already complete.
     pub fn complete(&mut self, token: WriteToken) {
-        assert!(token > self.last_done && token <= self.last_started, "writes complete once, and in order");
+        assert!(token > self.last_done && token <= self.last_started, "writes must complete exactly once and in order");
         while let Some((_, end)) = self.in_flight.pop_front_if(|(oldest, _)| *oldest <= token) {
             self.durable_end = end;
         }
         self.last_done = token;
     }
 
-    /// P4: the longest prefix that is on disk, and stays there whichever of the writes in flight happen.
+    /// Returns the end of the longest log prefix that is on disk and that no in-flight write will truncate
+    /// (cluster-and-raft 4.4, P4).
     #[must_use]
     pub fn durable(&self) -> Position {
         self.in_flight.iter().fold(self.durable_end, |min, (_, end)| min.min(*end))
     }
 
-    /// For the mutant that forgets about truncation: the end of what was last completed.
+    /// Returns the log end after the last completed write, ignoring in-flight truncations. Used only by the
+    /// `LateCompletion` mutant.
     #[must_use]
     pub const fn last_completed_end(&self) -> Position {
         self.durable_end
     }
 
+    /// Returns `true` if the write `token` is durable.
     #[must_use]
     pub fn is_done(&self, token: WriteToken) -> bool {
         token <= self.last_done
     }
 
-    /// The newest promise is durable.
+    /// Returns `true` if the latest hard state is durable.
     #[must_use]
     pub fn is_hard_state_durable(&self) -> bool {
         self.hard_state_write <= self.last_done
     }
 
+    /// Returns the token of the latest hard state write, or token 0 if there has been none.
     #[must_use]
     pub const fn hard_state_write(&self) -> WriteToken {
         self.hard_state_write
     }
 
+    /// Returns `true` if no write is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// Keeps a message until the newest promise is durable (P6).
+    /// Holds a message until the latest hard state is durable (cluster-and-raft 4.4, P6).
     pub fn hold(&mut self, message: Envelope) {
         self.held_messages.push_back((self.hard_state_write, message));
     }
 
-    /// The next message that may leave now.
+    /// Removes and returns the oldest held message, if the write that it waits for is durable.
     pub fn release(&mut self) -> Option<Envelope> {
         let (token, _) = self.held_messages.front()?;
         if *token > self.last_done {
@@ -97,11 +110,12 @@ impl Journal {
         self.held_messages.pop_front().map(|(_, m)| m)
     }
 
-    /// Drops held messages for which `stale` holds.
+    /// Drops the held messages for which `is_stale` returns `true`.
     pub fn discard(&mut self, is_stale: impl Fn(&Envelope) -> bool) {
         self.held_messages.retain(|(_, m)| !is_stale(m));
     }
 
+    /// Returns the number of held messages.
     #[must_use]
     pub fn held_count(&self) -> usize {
         self.held_messages.len()
@@ -125,7 +139,7 @@ mod tests {
         let b = j.start_write(pos(2, 4), false);
         assert_eq!(j.durable(), pos(1, 2));
         j.complete(a);
-        assert_eq!(j.durable(), pos(1, 2), "entries 3 to 5 of epoch 1 are on disk, and about to go");
+        assert_eq!(j.durable(), pos(1, 2), "entries 3 to 5 of epoch 1 are on disk, but a truncation is pending");
         j.complete(truncation);
         assert_eq!(j.durable(), pos(1, 2));
         j.complete(b);

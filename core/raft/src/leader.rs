@@ -1,4 +1,4 @@
-//! What only a leader keeps: how far each peer is, beats, quorum checks (cluster-and-raft 4.5, 4.8, 4.9).
+//! The leader's state and timers: follower progress, heartbeats and the quorum check (cluster-and-raft 4.5, 4.8, 4.9).
 
 use super::config::Replica;
 use super::group::{Mode, Op, Outcome, RaftGroup, Report, Role};
@@ -16,85 +16,123 @@ use wukong_base::mutants::RaftMutant;
 use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
-/// A proposal in the log that is not committed.
+/// A proposal that has been appended to the log but is not committed yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Proposal {
+    /// The application's request ID, returned with the outcome.
     pub ctx: u64,
+    /// Index of the proposal's first entry.
     pub first: u64,
+    /// Index of the proposal's last entry.
     pub last: u64,
+    /// The epoch in which the entries were appended.
     pub epoch: Epoch,
 }
 
-/// How far one peer is.
+/// The leader's view of one peer's replication progress.
 #[derive(Clone, Debug)]
 pub struct Progress {
+    /// The peer that this progress describes.
     pub peer: Replica,
+    /// Incarnation of the peer's process as of its last fetch, or 0 before the first fetch.
     pub incarnation: Incarnation,
+    /// Sequence number of the last fetch from this incarnation. Fetches with the same or a lower number are ignored.
     pub fetch_seq: u64,
-    /// End of its log, once it is known to be a prefix of mine.
+    /// The end of the peer's log, if that log is known to be a prefix of the leader's log. No items are sent while this
+    /// is `None`.
     pub pos: Option<Position>,
-    /// What it has durably, of my epoch.
+    /// The highest position in the current epoch that the peer has reported as durable (Raft's `matchIndex`). Zero if
+    /// it has reported none.
     pub durable: Position,
-    /// The most it ever acknowledged in my epoch.
+    /// The highest position that the peer has acknowledged in the current epoch. Unlike `durable`, it is retained when
+    /// the peer restarts.
     pub max_acked: Position,
-    /// Lost what it had acknowledged: not counted until it has it again.
+    /// Whether the peer has lost entries that it acknowledged. It does not count toward a quorum until it has them
+    /// again.
     pub lost_acked_entries: bool,
-    /// Items are on their way to it, up to here, until then.
+    /// The end position and the resend deadline of the unacknowledged `Items` message, if any.
     pub in_flight: Option<(Position, Instant)>,
+    /// How long to wait for an acknowledgment before resending items. Doubles after each timeout.
     pub resend_backoff: Duration,
-    /// Entries for it are being read.
+    /// ID of the pending log read for this peer, if any.
     pub pending_log_read: Option<u64>,
+    /// The commit index in the last `Items` message sent to the peer.
     pub hw_sent: u64,
+    /// Whether to send an `Items` message at the end of this step even if there are no items.
     pub respond_now: bool,
+    /// Highest heartbeat sequence number that the peer has acknowledged.
     pub heartbeat_seq: u64,
+    /// When the last fetch or snapshot request arrived from the peer. `None` if none has arrived during this
+    /// leadership.
     pub last_seen: Option<Instant>,
-    /// When `BeginEpoch` is repeated; NEVER once it fetched.
+    /// When to send `BeginEpoch` next. `Instant::NEVER` once the peer has fetched.
     pub begin_epoch_at: Instant,
+    /// Delay between `BeginEpoch` retries. Doubles after each retry.
     pub begin_epoch_backoff: Duration,
+    /// Whether the peer has acknowledged `Quiesce` for the current log end.
     pub quiesce_acked: bool,
-    /// It asked for a snapshot, and has not come near the end of the log since.
+    /// Whether the peer has fetched a snapshot and has not caught up since. Compaction retains more entries for such a
+    /// peer.
     pub catching_up: bool,
-    /// For the planted bug M7, which checks only once.
+    /// Whether the peer was sent `Diverged`. Used only by the `SingleRoundRepair` mutant (M7), which compares the logs
+    /// only once.
     pub repaired: bool,
 }
 
-/// See the module.
+/// The state that a replica has only while it is the leader.
 ///
-/// Fields lie in memory as they stand here: what every entry touches first.
+/// The layout is `repr(C)`. The fields that every append uses come first, so that they share cache lines.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub struct LeaderState {
+    /// The last log index when this leadership started, which is where the epoch marker was appended.
     pub marker_index: u64,
+    /// Whether the epoch marker is committed, and with it all entries of earlier epochs.
     pub epoch_committed: bool,
-    /// A read waits for a new beat: sent at the end of the step.
+    /// Whether to send a heartbeat at the end of this step, because a read needs one or the timer has expired.
     pub heartbeat_pending: bool,
+    /// Number of `Quiesce` rounds sent in the current attempt to quiesce.
     pub quiesce_attempts: u32,
+    /// The progress of every other member, and of removed members that may not know of their removal yet.
     pub peers: Vec<Progress>,
-    /// Bytes of entries above the commit index, and each entry's share.
+    /// Total size in bytes of the entries above the commit index.
     pub uncommitted_bytes: usize,
-    /// When something was last committed, or began to wait for that.
+    /// When the commit index last advanced, or when an entry was last appended to a fully committed log.
     pub waiting_since: Instant,
-    /// When an idle group settles, or asks again those that did not answer.
+    /// When to try to quiesce, or to resend `Quiesce` to peers that have not acknowledged it.
     pub quiesce_at: Instant,
+    /// When to send the commit index to followers that have not received it with other items. `Instant::NEVER` if no
+    /// update is pending.
     pub hw_update_at: Instant,
+    /// When the next periodic heartbeat is due.
     pub heartbeat_at: Instant,
+    /// Uncommitted proposals in log order.
     pub proposals: VecDeque<Proposal>,
+    /// Reads that wait for a quorum to acknowledge a heartbeat, oldest first.
     pub reads: VecDeque<PendingRead>,
+    /// The leadership transfer in progress, if any.
     pub transfer: Option<Transfer>,
+    /// Sequence number of the last heartbeat sent.
     pub heartbeat_seq: u64,
-    /// Send times of the beats that are not yet echoed by a quorum.
+    /// Sequence number and send time of each heartbeat that a quorum has not acknowledged yet.
     pub unacked_heartbeats: VecDeque<(u64, Instant)>,
-    /// Send time of the newest one that is; before that, when it began to lead.
+    /// Send time of the latest heartbeat that a quorum has acknowledged. Initially the time when this replica became
+    /// leader.
     pub confirmed_at: Instant,
+    /// When the read lease expires.
     pub lease_until: Instant,
-    /// It offered its office to somebody in this epoch, who may take it at any time: no lease for the rest of the epoch.
+    /// Whether a leadership transfer was started in this epoch. The target may be elected at any time, so lease reads
+    /// are disabled for the rest of the epoch.
     pub transfer_requested: bool,
+    /// When to check next that a quorum is active. An elected leader steps down if the check fails.
     pub check_quorum_at: Instant,
-    /// Nodes that take no more data for the time being.
+    /// Nodes whose links are congested. No log items are sent to their replicas.
     pub paused: Vec<NodeId>,
 }
 
 impl Progress {
+    /// Creates the progress of a peer whose position is unknown. `BeginEpoch` is due at `now`, and `retry` is the
+    /// initial backoff.
     #[must_use]
     pub const fn new(peer: Replica, now: Instant, retry: Duration) -> Self {
         const ZERO: Position = Position { epoch: Epoch(0), index: 0 };
@@ -123,7 +161,7 @@ impl Progress {
 }
 
 impl Progress {
-    /// The newest fetch: it rises with each.
+    /// Returns the incarnation and sequence number of the peer's last fetch. The pair increases with every fetch.
     #[must_use]
     pub const fn last_fetch(&self) -> (Incarnation, u64) {
         (self.incarnation, self.fetch_seq)
@@ -131,10 +169,12 @@ impl Progress {
 }
 
 impl LeaderState {
+    /// Returns the progress of peer `r` for modification, or `None` if the leader does not track it.
     pub fn progress_mut(&mut self, r: Replica) -> Option<&mut Progress> {
         self.peers.iter_mut().find(|p| p.peer == r)
     }
 
+    /// Returns the progress of peer `r`, or `None` if the leader does not track it.
     #[must_use]
     pub fn progress(&self, r: Replica) -> Option<&Progress> {
         self.peers.iter().find(|p| p.peer == r)
@@ -142,7 +182,10 @@ impl LeaderState {
 }
 
 impl RaftGroup {
-    /// Won, or assigned. The mark rides in the next write; nothing of this or an older epoch commits before a quorum has it.
+    /// Becomes the leader of the current epoch after an election or an assignment.
+    ///
+    /// Appends the epoch marker, unless the epoch is being resumed. No entry of this or an earlier epoch commits until
+    /// a quorum has the marker on disk.
     pub(super) fn become_leader(&mut self) {
         let marker_index = self.log.end().index;
         self.role = Role::Leader;
@@ -184,7 +227,7 @@ impl RaftGroup {
         self.refresh_peers();
     }
 
-    /// The same leader in the next epoch of its assignment: what it holds open stays open.
+    /// Moves an assigned leader to the epoch of `a` without stepping down. Pending proposals and reads stay pending.
     pub(super) fn advance_epoch(&mut self, a: &Arc<Assignment>) {
         self.epoch = a.epoch;
         self.voted_for = None;
@@ -197,7 +240,7 @@ impl RaftGroup {
         self.assigned.last_led_epoch = self.epoch;
         let (now, retry) = (self.now, self.config.timing.retry);
         self.assigned.quiesced = false;
-        let lead = self.leader_state.as_mut().expect("a leader leads");
+        let lead = self.leader_state.as_mut().expect("only a leader can advance its epoch");
         lead.marker_index = marker_index;
         lead.epoch_committed = false;
         for p in &mut lead.peers {
@@ -208,7 +251,8 @@ impl RaftGroup {
         self.emit_role();
     }
 
-    /// One progress for each member but myself; those who left are kept until they learned it.
+    /// Starts tracking the progress of new members. Removed members stay tracked until they have learned of their
+    /// removal.
     pub(super) fn refresh_peers(&mut self) {
         let (now, retry, me) = (self.now, self.config.timing.retry, self.config.me);
         let members = self.membership().members();
@@ -224,7 +268,7 @@ impl RaftGroup {
         }
     }
 
-    /// Stops leading, in this or for a higher epoch.
+    /// Becomes a follower without changing the epoch.
     pub(super) fn step_down(&mut self) {
         self.abandon_pending_requests();
         self.leader_state = None;
@@ -236,7 +280,7 @@ impl RaftGroup {
         self.emit_role();
     }
 
-    /// Proposals and reads of a leader that ends.
+    /// Fails all pending requests. Proposals and a transfer end with `Outcome::Unknown`, and reads are rejected.
     pub(super) fn abandon_pending_requests(&mut self) {
         let Some(lead) = self.leader_state.as_mut() else { return };
         if self.config.has_mutant(RaftMutant::WaiterByIndex) {
@@ -246,7 +290,7 @@ impl RaftGroup {
             self.out.push_back(super::group::Output::Outcome { ctx: p.ctx, outcome: Outcome::Unknown });
         }
         if let Some(t) = lead.transfer.take() {
-            // Perhaps to the target: the new role shows it.
+            // The transfer may have succeeded. A later `Output::Role` identifies the new leader.
             self.out.push_back(super::group::Output::Outcome { ctx: t.ctx, outcome: Outcome::Unknown });
         }
         let reads = core::mem::take(&mut lead.reads);
@@ -256,7 +300,7 @@ impl RaftGroup {
         self.abandon_forwarded_reads();
     }
 
-    /// A quorum was heard of within the window.
+    /// Returns `true` if this is the leader and a quorum has been in contact within the last election timeout.
     pub(super) fn is_quorum_active(&self) -> bool {
         let Some(lead) = self.leader_state.as_ref() else { return false };
         let (me, election_timeout) = (self.config.me, self.config.timing.election_timeout);
@@ -332,7 +376,7 @@ impl RaftGroup {
         self.tick_quiesce();
     }
 
-    /// `BeginEpoch` to every member that has not fetched in this epoch.
+    /// Sends `BeginEpoch` to every member whose retry timer has expired. The timer stops when the member fetches.
     fn send_begin_epoch(&mut self) {
         let (now, hw, retry_max) = (self.now, self.hw, self.config.timing.retry_max);
         let assignment = self.assigned.assignment.clone();
@@ -342,7 +386,7 @@ impl RaftGroup {
         let mut due = Vec::new();
         for p in &mut lead.peers {
             if now >= p.begin_epoch_at && !members.is_member(p.peer) {
-                // Left before it ever fetched.
+                // The peer was removed before its first fetch.
                 p.begin_epoch_at = Instant::NEVER;
             }
             if now >= p.begin_epoch_at {
@@ -356,7 +400,8 @@ impl RaftGroup {
         }
     }
 
-    /// Tells the followers that this epoch ends, best successor first, and steps down.
+    /// Sends `EndEpoch` to the other members and steps down. The message lists the voters as successors, most
+    /// up-to-date first.
     pub(super) fn resign(&mut self) {
         let me = self.config.me;
         let voters = self.membership().voters.clone();
@@ -373,20 +418,24 @@ impl RaftGroup {
         self.step_down();
     }
 
-    /// When the leader last heard a peer; None: not in this epoch, or it does not lead.
+    /// Returns when this leader last received a fetch or snapshot request from `peer`.
+    ///
+    /// Returns `None` if this replica is not the leader, or if `peer` has not been in contact during this leadership.
     #[must_use]
     pub fn peer_last_seen(&self, peer: Replica) -> Option<Instant> {
         self.leader_state.as_ref()?.progress(peer)?.last_seen
     }
 
-    /// The links to these nodes are full of data: their replicas of this group get none until they take what waits (4.21).
+    /// Sets the nodes whose links are congested, replacing the previous list (cluster-and-raft 4.21).
+    ///
+    /// The leader sends no log items to replicas on these nodes. Does nothing if this replica is not the leader.
     pub fn set_paused_nodes(&mut self, nodes: &[NodeId]) {
         if let Some(lead) = self.leader_state.as_mut().filter(|l| l.paused != nodes) {
             lead.paused = nodes.to_vec();
         }
     }
 
-    /// End of a step: what the leader owes its peers by now.
+    /// Sends the `BeginEpoch`, `Heartbeat` and `Items` messages that are due. Called at the end of every step.
     pub(super) fn flush_to_peers(&mut self) {
         if self.role != Role::Leader {
             return;
@@ -407,7 +456,8 @@ impl RaftGroup {
             return;
         }
         lead.heartbeat_seq += 1;
-        // On a grid: the beats of all groups of a shard leave in one frame (4.20).
+        // Align the timer to a multiple of the interval, so that the heartbeats of all groups on a shard are sent in
+        // one frame (cluster-and-raft 4.20).
         let grid = interval.as_nanos().max(1) as u64;
         lead.heartbeat_at = Instant((now.0 / grid + 1) * grid);
         let seq = lead.heartbeat_seq;
@@ -420,7 +470,7 @@ impl RaftGroup {
         }
     }
 
-    /// Appends entries of this epoch; returns the first and last index.
+    /// Appends entries in the current epoch and starts persisting them. Returns the first and the last index.
     pub(super) fn append(&mut self, bodies: impl ExactSizeIterator<Item = Body>) -> (u64, u64) {
         let first = self.log.end().index + 1;
         let mut items = super::group::Items::with_capacity(bodies.len());

@@ -1,11 +1,31 @@
-//! Raft for slots and channels, as a sans-IO state machine (cluster-and-raft 4).
+//! Raft for slots and channels, as a sans-IO state machine.
 //!
 //! [`group::RaftGroup`] is one replica of one group. It implements elections, pull-based replication, membership
 //! changes, leadership transfer, snapshots and linearizable reads. A standalone node runs the same code with one voter.
-//! The group tracks log positions and uncommitted entries; its owner writes the entries to the store.
 //!
-//! An `Elected` group (a slot) increments its own epoch. An `Assigned` group (a channel) receives its epoch and leader
-//! from the slot's state machine. docs/internals/consensus.md lists the differences from the Raft paper.
+//! The group performs no I/O. The *application* (the slot or channel that owns the group) passes in [`group::Input`]s
+//! and executes the resulting [`group::Output`]s: it stores log entries, sends messages and applies committed entries.
+//!
+//! # Terms
+//!
+//! - An *epoch* is Raft's term.
+//! - `hw` (high watermark) is Raft's commit index.
+//! - The *hard state* is the current epoch and the vote in that epoch.
+//! - An *epoch marker* replaces the no-op entry that a new Raft leader appends. A marker has no log index, because a
+//!   channel's log index is also its message sequence number, which must have no gaps.
+//! - A *position* is a pair of epoch and index. Positions are ordered by epoch first.
+//! - A *mutant* is a deliberate bug that a test enables to check that the bug is detected.
+//!
+//! # Modes
+//!
+//! An `Elected` group (a slot) elects its leader as in the Raft paper. An `Assigned` group (a channel) receives its
+//! epoch, leader and members from the slot's state machine. An idle `Assigned` group *quiesces*: it stops all timers
+//! and messages, so that the application can evict it from memory.
+//!
+//! # References
+//!
+//! docs/internals/consensus.md lists the differences from the Raft paper. Citations such as "cluster-and-raft 4.4"
+//! refer to sections of docs/spec/cluster-and-raft.md. P1 to P9 are the durability rules in section 4.4.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]

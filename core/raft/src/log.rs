@@ -1,56 +1,70 @@
-//! Positions of a group's log: entries have an index, marks have none (cluster-and-raft 4.3).
+//! The in-memory metadata of a Raft log: its base, its end and its epoch boundaries (cluster-and-raft 4.3).
+//!
+//! Each epoch starts with an epoch marker. Unlike an entry, a marker does not take up an index.
 
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Position};
 
-/// The shape of a log: where each epoch starts, and where it ends.
+/// The bounds of a log and the index at which each epoch starts. The entries are stored elsewhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
-    /// Everything up to here was removed (retention or snapshot).
+    /// Position of the last entry removed by retention or compaction. Zero if the log is complete.
     pub base: Position,
-    /// (epoch, last index before it), ascending, above the base.
+    /// The epoch markers after the base in ascending order, each as (epoch, last index before the marker).
     markers: Vec<(Epoch, u64)>,
+    /// The epoch of the last marker and the index of the last entry.
     end: Position,
 }
 
 impl Log {
-    /// A log as found on disk. `marks` ascending; `last` = index of the last entry (the base's if none).
+    /// Creates a log from its stored metadata.
+    ///
+    /// `markers` holds (epoch, last index before the marker) in ascending order. `last` is the index of the last entry,
+    /// or the base index if the log has no entries.
     #[must_use]
     pub fn recover(base: Position, markers: Vec<(Epoch, u64)>, last: u64) -> Self {
         let epoch = markers.last().map_or(base.epoch, |(e, _)| *e).max(base.epoch);
         Self { base, markers, end: Position { epoch, index: last.max(base.index) } }
     }
 
+    /// Returns the end of the log: the epoch of the last marker and the index of the last entry.
     #[must_use]
     pub const fn end(&self) -> Position {
         self.end
     }
 
-    /// Starts an epoch at `at` = the current last index. An epoch that turns out to have no entries keeps its mark: a replica that
-    /// cut it would end at an older epoch than what it helped to commit, and could be outbid by a log that lacks it.
+    /// Appends the marker that starts `epoch`. `at` is the current last index.
+    ///
+    /// The marker is retained even if its epoch gets no entries. Otherwise a later truncation could leave this replica
+    /// at an older epoch than one it helped to commit, and a log without the committed entries could win an election.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `epoch` is not higher than the last epoch, or if `at` is not the last index.
     pub fn append_marker(&mut self, epoch: Epoch, at: u64) {
-        assert!(epoch > self.end.epoch && at == self.end.index, "a mark extends the log");
+        assert!(epoch > self.end.epoch && at == self.end.index, "an epoch marker must start a higher epoch at the end of the log");
         self.markers.push((epoch, at));
         self.end.epoch = epoch;
     }
 
-    /// Marks of epochs after `epoch`, ascending.
+    /// Returns the markers of all epochs higher than `epoch`, in ascending order.
     pub fn markers_after(&self, epoch: Epoch) -> impl Iterator<Item = (Epoch, u64)> + '_ {
         self.markers[self.markers.partition_point(|(e, _)| *e <= epoch)..].iter().copied()
     }
 
+    /// Returns all markers in ascending order, each as (epoch, last index before the marker).
     #[must_use]
     pub fn markers(&self) -> &[(Epoch, u64)] {
         &self.markers
     }
 
-    /// Whether what came before `p` is gone: its place cannot be judged any more.
+    /// Returns `true` if `p` is in the compacted prefix, so that it can no longer be compared with this log.
     #[must_use]
     pub fn is_below_base(&self, p: Position) -> bool {
         p.index < self.base.index || (p.index > 0 && p.epoch < self.base.epoch)
     }
 
-    /// Where the log would end after [`Self::cut`].
+    /// Returns the position at which the log would end after [`Self::truncate`] with `keep`.
     #[must_use]
     pub fn end_after_truncate(&self, keep: Position) -> Position {
         let end = self.epoch_end(keep.epoch);
@@ -59,13 +73,18 @@ impl Log {
         Position { epoch: last_marker.map_or(self.base.epoch, |(e, _)| *e), index }
     }
 
-    /// Adds `count` entries of the current epoch.
+    /// Records that `count` entries of `epoch` were appended.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `count` is not 0 and `epoch` is not the epoch of the last marker.
     pub fn extend(&mut self, epoch: Epoch, count: u64) {
-        assert!(epoch == self.end.epoch || count == 0, "entries belong to the epoch of the last mark");
+        assert!(epoch == self.end.epoch || count == 0, "entries must belong to the epoch of the last marker");
         self.end.index += count;
     }
 
-    /// `epoch_end(L, e)`: the largest epoch ≤ e, and its last index.
+    /// Returns the highest epoch in the log that is at most `epoch`, and the last index of that epoch. This is
+    /// `epoch_end(L, e)` in the spec.
     #[must_use]
     pub fn epoch_end(&self, epoch: Epoch) -> Position {
         let n = self.markers.partition_point(|(e, _)| *e <= epoch);
@@ -74,43 +93,45 @@ impl Log {
         Position { epoch: found_epoch, index }
     }
 
-    /// The epoch of the entry at `index`.
+    /// Returns the epoch of the entry at `index`, or the base epoch if `index` is compacted.
     #[must_use]
     pub fn epoch_of(&self, index: u64) -> Epoch {
         let n = self.markers.partition_point(|(_, at)| *at < index);
         if n == 0 { self.base.epoch } else { self.markers[n - 1].0 }
     }
 
-    /// Whether `p` is a position of this log.
+    /// Returns `true` if `p` is a position in this log. A log that ends at `p` is then a prefix of this log.
     #[must_use]
     pub fn contains(&self, p: Position) -> bool {
         let end = self.epoch_end(p.epoch);
         p == Position::default() || (end.epoch == p.epoch && p.index <= end.index)
     }
 
-    /// `cut(L, keep)`: the longest prefix with epochs ≤ keep.epoch and indexes ≤ keep.index.
+    /// Truncates the log to the longest prefix whose epochs are at most `keep.epoch` and whose indexes are at most
+    /// `keep.index`. This is `cut(L, keep)` in the spec.
     pub fn truncate(&mut self, keep: Position) {
         self.end = self.end_after_truncate(keep);
         self.markers.retain(|(e, at)| *e <= keep.epoch && *at <= keep.index);
     }
 
-    /// For the planted bug M7: entries stay as far as their indexes fit.
+    /// Computes the log end for the `SingleRoundRepair` mutant (M7), which retains entries by index and ignores their
+    /// epochs.
     pub(super) fn end_after_truncate_by_index(&self, new_end: Position, keep: Position) -> Position {
         Position { index: new_end.index.max(self.end.index.min(keep.index)), ..new_end }
     }
 
-    /// For the planted bug M8: the end goes on claiming the epoch that was cut.
+    /// Implements the `EpochStale` mutant (M8): the log end retains the epoch that was truncated.
     pub(super) fn keep_stale_epoch(&mut self, epoch: Epoch) {
         self.end.epoch = self.end.epoch.max(epoch);
     }
 
-    /// Forgets everything up to `base`, which is a position of this log.
+    /// Discards the prefix up to and including `base`, which must be a position in this log.
     pub fn rebase(&mut self, base: Position) {
         self.markers.retain(|(e, _)| *e > base.epoch);
         self.base = base;
     }
 
-    /// Empty, beginning after `base`.
+    /// Creates an empty log that starts after `base`.
     #[must_use]
     pub const fn starting_at(base: Position) -> Self {
         Self { base, markers: Vec::new(), end: base }

@@ -1,4 +1,4 @@
-//! Changes of an elected group's members (cluster-and-raft 4.16).
+//! Membership changes in an elected group, including joint consensus (cluster-and-raft 4.16).
 
 use super::config::{ConfChange, Config, Replica};
 use super::group::{Mode, RaftGroup};
@@ -31,10 +31,11 @@ impl RaftGroup {
         }
     }
 
+    /// Returns `Busy` if the leader cannot start `change` yet.
     fn config_refusal(&self, change: &ConfChange) -> Option<RefuseKind> {
         let committed = self.is_epoch_committed();
         let committed = self.config.mutate(RaftMutant::ConfigBeforeEpochCommitted, committed, true);
-        // One change at a time, and none before this leader knows what is committed.
+        // Allow one change at a time, and none before the leader has committed its epoch marker.
         if !committed || self.config_history.index() > self.hw {
             return Some(RefuseKind::Busy);
         }
@@ -49,7 +50,8 @@ impl RaftGroup {
         (!new_voters_ready).then_some(RefuseKind::Busy)
     }
 
-    /// Appends the config after `change`; it is in force at once. None: the step is not legal.
+    /// Appends the configuration that results from `change`, which takes effect immediately. Returns its index, or
+    /// `None` if the change is invalid.
     fn append_config(&mut self, change: &ConfChange) -> Option<u64> {
         let next = self.membership().apply_change(change)?;
         if self.config.has_mutant(RaftMutant::JointConsensusSkipped) {
@@ -63,12 +65,14 @@ impl RaftGroup {
         let (index, _) = self.append(core::iter::once(Body::Config(Arc::clone(&next))));
         self.config_history.push(index, next);
         self.refresh_peers();
-        // Reads that wait are decided by the config in force, which may need fewer echoes.
+        // The new configuration may need fewer heartbeat acknowledgments to confirm the pending reads.
         self.advance_reads();
         index
     }
 
-    /// A learner that fetched in this epoch and lacks little.
+    /// Returns `true` if this is the leader and peer `r` is close enough to the end of the log to become a voter.
+    ///
+    /// The peer must have the current epoch marker on disk and lag by at most `Bounds::catch_up_entries` entries.
     pub fn is_caught_up(&self, r: Replica) -> bool {
         let end = self.log.end().index;
         let progress = self.leader_state.as_ref().and_then(|l| l.progress(r));
@@ -79,7 +83,8 @@ impl RaftGroup {
         })
     }
 
-    /// The config in force is committed: leaves joint, or leaves office when it has no place here any more.
+    /// Continues a membership change once its configuration is committed: leaves joint consensus, or resigns if the
+    /// leader is no longer a voter.
     pub(super) fn maybe_finish_conf_change(&mut self) {
         if self.config.mode != Mode::Elected || !self.is_epoch_committed() || self.config_history.index() > self.hw {
             return;
@@ -92,7 +97,7 @@ impl RaftGroup {
         }
     }
 
-    /// Whether the config in force is committed, so that strangers may be told that they are out.
+    /// Returns `true` if the active configuration is committed. Only then may a non-member be told that it was removed.
     pub(super) fn is_config_committed(&self) -> bool {
         self.config_history.index() <= self.hw
     }

@@ -1,4 +1,7 @@
-//! Confirmed reads: by a beat that a quorum echoes, or by lease (cluster-and-raft 4.14).
+//! Linearizable reads (cluster-and-raft 4.14).
+//!
+//! The leader confirms its leadership either with a heartbeat that a quorum acknowledges (Raft's `ReadIndex`) or with a
+//! lease.
 
 use super::config::Replica;
 use super::group::{Mode, Output, RaftGroup, Role};
@@ -7,35 +10,39 @@ use alloc::vec::Vec;
 use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
-/// A read that waits for its beat.
+/// A read that waits for a quorum to acknowledge a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingRead {
+    /// The requester's ID for the read, returned with the result.
     pub ctx: u64,
-    /// Commit index when it arrived.
+    /// The commit index when the read arrived.
     pub index: u64,
-    /// Heartbeat that a quorum must echo.
+    /// Sequence number of the first heartbeat sent after the read arrived. A quorum must acknowledge it or a later one.
     pub heartbeat_seq: u64,
-    /// The follower that asked, if it was not the owner.
+    /// The follower that forwarded the read, or `None` for a local read.
     pub from: Option<Replica>,
-    /// When it is given up.
+    /// When the read times out and is rejected.
     pub deadline: Instant,
 }
 
-/// Reads of this replica's owner that the leader answers.
+/// The reads that a follower has forwarded to the leader, as pairs of request ID and deadline, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct ForwardedReads(Vec<(u64, Instant)>);
 
 impl ForwardedReads {
+    /// Returns when the oldest read times out, or `Instant::NEVER` if there is none.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.0.first().map_or(Instant::NEVER, |(_, at)| *at)
     }
 
+    /// Returns `true` if no read is waiting for the leader's response.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the number of reads that are waiting for the leader's response.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
@@ -76,7 +83,7 @@ impl RaftGroup {
         let heartbeat_seq = lead.heartbeat_seq + 1;
         let read = PendingRead { ctx, index, heartbeat_seq, from, deadline };
         if !lead.epoch_committed {
-            // What older epochs committed is not known yet.
+            // Until the epoch marker commits, the commit index may be lower than that of an earlier leader.
             return self.refuse_read(&read, RefuseKind::Busy);
         }
         if lead.reads.len() >= limit {
@@ -125,14 +132,14 @@ impl RaftGroup {
         }
     }
 
-    /// The leader they were sent to is gone.
+    /// Rejects all forwarded reads. Called when the leader changes or this replica fails.
     pub(super) fn abandon_forwarded_reads(&mut self) {
         for (ctx, _) in core::mem::take(&mut self.forwarded_reads.0) {
             self.refuse_local_read(ctx, RefuseKind::NotLeader);
         }
     }
 
-    /// A beat was echoed: serves the reads that a quorum has now confirmed, and extends the lease.
+    /// Serves the reads whose heartbeat a quorum has acknowledged, and extends the lease.
     pub(super) fn advance_reads(&mut self) {
         let me = self.config.me;
         let Some(lead) = self.leader_state.as_ref().filter(|l| !l.reads.is_empty() || !l.unacked_heartbeats.is_empty())
@@ -149,19 +156,25 @@ impl RaftGroup {
         }
     }
 
-    /// The voters that echoed refuse other candidates for `election_timeout` after hearing the beat, and they heard it after it was sent.
+    /// Extends the lease after a quorum has acknowledged the heartbeats up to `acked_seq`.
+    ///
+    /// A voter rejects other candidates for `election_timeout` after it receives a heartbeat. It is therefore safe to
+    /// measure the lease from the time when the heartbeat was sent.
     fn extend_lease(&mut self, acked_seq: u64) {
         let election_timeout = self.config.timing.election_timeout;
         let Some(lead) = self.leader_state.as_mut() else { return };
         while let Some((_, sent_at)) = lead.unacked_heartbeats.pop_front_if(|(seq, _)| *seq <= acked_seq) {
             lead.confirmed_at = sent_at;
             let sent_at = self.config.mutate(RaftMutant::LeaseFromArrival, sent_at, self.now);
-            // Clocks drift apart by two in a hundred at most.
+            // Allow for a clock drift of up to 2%.
             lead.lease_until = lead.lease_until.max(sent_at + election_timeout * 49 / 50);
         }
     }
 
-    /// Of a leader whose epoch is committed: a quorum was still in that epoch after this instant, so nobody had succeeded it by then.
+    /// Returns the latest time at which this replica is known to have been the leader.
+    ///
+    /// A quorum was still in this epoch after that time, so no successor had been elected. Returns `None` if this
+    /// replica is not the leader or its epoch marker is not committed.
     #[must_use]
     pub fn confirmed_at(&self) -> Option<Instant> {
         self.leader_state.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.confirmed_at)
@@ -169,7 +182,7 @@ impl RaftGroup {
 
     pub(super) fn on_lease_read(&mut self, ctx: u64) {
         let lease_enabled = self.config.lease && self.config.mode == Mode::Elected;
-        // Nobody else can be elected while a sole voter is alive.
+        // The only voter needs no lease, because no other replica can be elected.
         let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
         let Some(lead) = self.leader_state.as_ref().filter(|_| lease_enabled) else {
             return self.refuse_local_read(ctx, RefuseKind::NotLeader);

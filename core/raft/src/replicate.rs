@@ -1,4 +1,5 @@
-//! The leader's side of replication: fetches, divergence, items (cluster-and-raft 4.10).
+//! The leader's side of log replication: handles fetches, detects diverged logs and sends log items (cluster-and-raft
+//! 4.10).
 
 use super::config::Replica;
 use super::group::{Alarm, Mode, Output, RaftGroup, Role};
@@ -22,7 +23,7 @@ impl RaftGroup {
             return;
         }
         if self.config.has_mutant(RaftMutant::AckBeforeLogMatch) {
-            self.leader_state_mut().progress_mut(from).expect("noted").durable =
+            self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry").durable =
                 Position { epoch: self.epoch, index: f.durable.index };
         }
         self.try_commit();
@@ -37,10 +38,10 @@ impl RaftGroup {
             self.config.mutate(RaftMutant::SingleRoundRepair, diverged, diverged && !self.was_repaired(from));
         if diverged {
             let keep = self.log.epoch_end(f.pos.epoch);
-            let p = self.leader_state_mut().progress_mut(from).expect("noted");
+            let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
             p.pos = None;
             if self.config.has_mutant(RaftMutant::SingleRoundRepair) {
-                self.leader_state_mut().progress_mut(from).expect("noted").repaired = true;
+                self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry").repaired = true;
             }
             return self.send(from, Message::Diverged { req_pos: f.pos, keep });
         }
@@ -50,7 +51,7 @@ impl RaftGroup {
         }
         let now = self.now;
         let retry = self.config.timing.retry;
-        let p = self.leader_state_mut().progress_mut(from).expect("noted");
+        let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
         let advanced = p.pos.is_none_or(|old| f.pos > old);
         p.pos = Some(f.pos);
         p.respond_now |= f.respond_now;
@@ -61,19 +62,21 @@ impl RaftGroup {
             p.resend_backoff = retry;
         }
         if self.assigned.quiesced && self.leader_state_mut().progress_mut(from).is_some_and(|p| p.durable != end) {
-            // It lacks something: awake until it has it.
+            // Stay awake until the follower has caught up.
             self.unquiesce();
         }
         self.maybe_send_timeout_now();
         self.maybe_finish_handover();
     }
 
-    /// For the planted bug M7: its log was compared with this one.
+    /// Returns `true` if `peer` was already sent `Diverged`. Used only by the `SingleRoundRepair` mutant (M7).
     fn was_repaired(&self, peer: Replica) -> bool {
         self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.repaired)
     }
 
-    /// A fetch from someone who is no member: true when it is not served. A removed voter still gets its own removal.
+    /// Handles a fetch from a non-member. Returns `true` if the fetch was rejected.
+    ///
+    /// A removed member is still served until it has committed the entry that removes it.
     fn refuse_non_member(&mut self, from: Replica, f: &Fetch) -> bool {
         let knows_removal = f.hw >= self.config_history.index() && self.config.mode == Mode::Elected;
         let knows_removal = self.config.mutate(RaftMutant::RemovedNotServed, knows_removal, true);
@@ -92,14 +95,15 @@ impl RaftGroup {
         false
     }
 
-    /// Records what a fetch says of its sender. False: it is old, or contradicts what is known.
+    /// Updates the sender's progress from a fetch. Returns `false` if the fetch is stale or reports entries that the
+    /// leader does not have.
     fn update_progress(&mut self, from: Replica, incarnation: Incarnation, f: &Fetch) -> bool {
         let (epoch, end, now, retry) = (self.epoch, self.log.end(), self.now, self.config.timing.retry);
         let lead = self.leader_state_mut();
         if lead.progress_mut(from).is_none() {
             lead.peers.push(Progress::new(from, now, retry));
         }
-        let p = lead.progress_mut(from).expect("just added");
+        let p = lead.progress_mut(from).expect("the progress entry was inserted above");
         let restarted = incarnation > p.incarnation;
         if restarted {
             let (max_acked, catching_up, old_incarnation) = (p.max_acked, p.catching_up, p.incarnation);
@@ -134,10 +138,11 @@ impl RaftGroup {
     }
 
     pub(super) fn leader_state_mut(&mut self) -> &mut super::leader::LeaderState {
-        self.leader_state.as_mut().expect("a leader leads")
+        self.leader_state.as_mut().expect("only a leader has leader state")
     }
 
-    /// Sends peer `i` what it lacks, unless something is on its way to it.
+    /// Sends the next items to `peers[i]`, unless items are in flight, a log read is pending or the link is congested.
+    /// Otherwise sends an empty `Items` message if a response is due.
     pub(super) fn replicate_to(&mut self, i: usize) {
         let Some(lead) = self.leader_state.as_mut() else { return };
         let Some(p) = lead.peers.get_mut(i) else { return };
@@ -166,7 +171,8 @@ impl RaftGroup {
             let peer = self.leader_state_mut().peers[i].peer;
             return self.offer_snapshot(peer);
         }
-        // Who has taken nothing for long is probed with a little. It may be dead for hours, and its backlog is not read for that.
+        // Probe an unresponsive peer with a small message. It may be down for hours, and reading its backlog for every
+        // retry would be wasteful.
         let (timing, backoff) = (self.config.timing, self.leader_state_mut().peers[i].resend_backoff);
         let is_unresponsive = backoff > timing.retry && backoff >= timing.resend_backoff_max();
         let max_bytes = self.config.bounds.fetch_bytes.min(if is_unresponsive { PROBE_BYTES } else { usize::MAX });
@@ -193,15 +199,16 @@ impl RaftGroup {
         }
         p.pending_log_read = None;
         match (entries, p.pos) {
-            // The log was cut meanwhile, with the marks that belong between these entries: it is served anew, from the base.
+            // The log was compacted during the read, and the epoch markers between these entries are gone. The peer is
+            // offered a snapshot at the end of this step.
             (Some(_), Some(pos)) if self.log.is_below_base(pos) => {}
             (Some(entries), Some(pos)) if entries.first().is_some_and(|e| e.index == pos.index + 1) => {
                 self.send_items(i, pos, entries);
             }
-            // Superseded: it is served anew at the end of this step.
+            // The peer's position changed during the read. Replication continues at the end of this step.
             (Some(_), _) | (None, None) => {}
             (None, Some(pos)) => {
-                // As if it were lost on the way: tried again after the retry time.
+                // Treat a failed read like a lost message, and retry after the timeout.
                 p.in_flight = Some((pos, now + retry));
                 let (peer, leader) = (p.peer, self.leader);
                 self.send(peer, Message::Refuse { kind: RefuseKind::Busy, leader });
@@ -209,9 +216,9 @@ impl RaftGroup {
         }
     }
 
-    /// `entries` follow `pos`; the marks that lie between them are put in their places.
+    /// Sends `entries`, which follow `pos`, to `peers[i]`, with the epoch markers inserted in log order.
     fn send_items(&mut self, i: usize, pos: Position, entries: Vec<Entry>) {
-        debug_assert!(!self.log.is_below_base(pos), "marks before the base are forgotten");
+        debug_assert!(!self.log.is_below_base(pos), "cannot send items from below the log base");
         let last = entries.last().map_or(pos.index, |e| e.index);
         let mut items = Vec::with_capacity(entries.len() + 1);
         let mut markers = self.log.markers_after(pos.epoch).filter(|(_, at)| *at <= last).peekable();

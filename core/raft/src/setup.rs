@@ -1,4 +1,4 @@
-//! What a replica begins with: its settings, and what is on its disk.
+//! The settings and the stored state from which a replica is created.
 
 use super::config::{Config, Replica};
 use super::group::Mode;
@@ -10,23 +10,29 @@ use core::time::Duration;
 use wukong_base::ids::{Epoch, Incarnation};
 use wukong_base::mutants::RaftMutant;
 
-/// Times of a group (4.27).
+/// The timeouts and intervals of a group (cluster-and-raft 4.27).
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Shortest time without a leader before an election; the window of every quorum check.
+    /// Minimum time without contact from a leader before a follower campaigns (`T_min` in the spec). Also the window of
+    /// every quorum check.
     pub election_timeout: Duration,
+    /// Time between two heartbeats. An assigned leader sends heartbeats only while reads are pending.
     pub heartbeat_interval: Duration,
-    /// First repetition of an unanswered request; doubles up to `retry_max`.
+    /// Initial delay before a request without a response is resent. The delay doubles up to `retry_max`.
     pub retry: Duration,
+    /// Maximum delay between two retries.
     pub retry_max: Duration,
-    /// How long news of the commit index may wait for company.
+    /// How long the leader waits for new entries to carry a new commit index before it sends the index in a separate
+    /// message.
     pub hw_update_delay: Duration,
-    /// An assigned leader that is idle this long settles.
+    /// Idle time after which an assigned leader quiesces the group.
     pub quiesce_after: Duration,
 }
 
 impl Timing {
-    /// The longest wait before entries are sent again: a follower that is reachable again has everything within about `election_timeout`.
+    /// Returns the maximum delay before entries are resent.
+    ///
+    /// The delay is capped so that a follower that becomes reachable again catches up within about `election_timeout`.
     #[must_use]
     pub fn resend_backoff_max(&self) -> Duration {
         self.election_timeout.min(self.retry_max)
@@ -46,20 +52,20 @@ impl Default for Timing {
     }
 }
 
-/// Bounds of a group, in bytes unless said otherwise. Beyond them proposals are refused as Busy, or fetching pauses.
+/// The resource limits of a group.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// One answer to a fetch; one entry always fits.
+    /// Maximum bytes of entries in one response to a fetch. A larger entry is sent on its own.
     pub fetch_bytes: usize,
-    /// Entries not committed yet.
+    /// Bytes of uncommitted entries at which the leader rejects proposals with `Busy`.
     pub uncommitted_bytes: usize,
-    /// Committed entries kept in memory for followers.
+    /// Bytes of in-memory entries above which the leader evicts the committed entries that it caches for followers.
     pub tail_bytes: usize,
-    /// What a follower received and has not synced.
+    /// Bytes of received but unsynced entries above which a follower stops accepting items.
     pub unsynced_bytes: usize,
-    /// Reads waiting for their quorum, a count.
+    /// Maximum number of pending reads. Further reads are rejected with `Busy`.
     pub pending_reads: usize,
-    /// How many entries a learner may be behind when it is promoted.
+    /// Maximum number of entries by which a learner may lag when it is promoted.
     pub catch_up_entries: u64,
 }
 
@@ -76,55 +82,68 @@ impl Default for Bounds {
     }
 }
 
-/// What a replica is told at its start and keeps.
+/// The settings of a replica, which are fixed for its lifetime.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
+    /// The identity of this replica.
     pub me: Replica,
+    /// The incarnation of this process, which must increase with every restart.
     pub incarnation: Incarnation,
+    /// Whether the leader is elected or assigned.
     pub mode: Mode,
+    /// The timeouts and intervals.
     pub timing: Timing,
+    /// The limits on memory use and queue lengths.
     pub bounds: Bounds,
-    /// Whether leases are granted and honoured.
+    /// Whether lease reads are enabled. Enabling them disables elections before the election timeout when a link goes
+    /// down.
     pub lease: bool,
-    /// Draws from the lower half of the election jitter.
+    /// Whether this replica is the preferred leader. It uses only the lower half of the election timeout's jitter, so
+    /// it tends to campaign first.
     pub preferred: bool,
-    /// For election jitter and transfer tokens.
+    /// Random seed for election jitter and transfer tokens.
     pub seed: u64,
+    /// The deliberate bug to enable for a test, if any. Ignored unless the `mutants` feature is enabled.
     pub mutant: Option<RaftMutant>,
 }
 
 impl GroupConfig {
-    /// Whether this bug is planted: see [`wukong_base::mutants`].
+    /// Returns `true` if mutant `m` is enabled. See [`wukong_base::mutants`].
     #[inline]
     pub(super) fn has_mutant(&self, m: RaftMutant) -> bool {
         cfg!(feature = "mutants") && self.mutant == Some(m)
     }
 
-    /// What is right, unless this bug is planted: see [`wukong_base::mutants`].
+    /// Returns `mutated` if mutant `m` is enabled, and `correct` otherwise. See [`wukong_base::mutants`].
     #[inline]
     pub(super) fn mutate<T>(&self, m: RaftMutant, correct: T, mutated: T) -> T {
         if self.has_mutant(m) { mutated } else { correct }
     }
 }
 
-/// What a replica finds on its disk.
+/// The state that the application loads from disk to create a replica.
 #[derive(Clone, Debug)]
 pub struct StoredState {
-    /// Durable promise and vote.
+    /// The epoch from the last durable hard state.
     pub epoch: Epoch,
+    /// The candidate that the replica voted for in `epoch`, if any.
     pub voted_for: Option<Replica>,
+    /// The bounds and epoch markers of the stored log.
     pub log: Log,
-    /// A position known to be committed: a hint, at most the end.
+    /// An index that is known to be committed. It may be lower than the true commit index, and must not exceed the last
+    /// log index.
     pub hw: u64,
-    /// Committed entries up to here have been handed on, as far as is known.
+    /// Index up to which the committed entries are known to have been distributed.
     pub distributed: u64,
-    /// Entries at the end of the log, as far as the owner has read them. An owner whose rows are derived from entries reads
-    /// everything above `hw`, so that it can take them back.
+    /// The last entries of the log, in order and without gaps. May be empty.
+    ///
+    /// An application that derives rows from entries must load all entries above `hw`, so that it can remove those rows
+    /// after a truncation.
     pub tail: Vec<Entry>,
-    /// Configs that the log holds, ascending by index, the first at or before the log's base.
+    /// Pairs of log index and configuration, in ascending order. The first must be at or before the base of the log.
     pub configs: Vec<(u64, Arc<Config>)>,
-    /// The snapshot below the log's base, if there is one.
+    /// The snapshot that covers the compacted prefix of the log, if any.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// What was acknowledged is not all there: the log is what is left of it.
+    /// Whether acknowledged entries were lost. `log` then describes the remaining entries.
     pub corrupt: bool,
 }

@@ -1,4 +1,7 @@
-//! Snapshots, the start of the log, and replicas that fell behind it (cluster-and-raft 4.15, P7).
+//! Log compaction and snapshot transfer (cluster-and-raft 4.15).
+//!
+//! A follower that needs compacted entries downloads a snapshot in chunks. It then persists the new log base and
+//! finally restores its state machine, in that order (cluster-and-raft 4.4, P7).
 
 use super::config::Replica;
 use super::group::{Op, Output, RaftGroup, Role};
@@ -12,29 +15,34 @@ use wukong_base::ids::{Epoch, Position};
 use wukong_base::limits::SNAPSHOT_CATCH_UP_FACTOR;
 use wukong_base::mutants::RaftMutant;
 
-/// How far the installation of a snapshot is.
+/// The progress of a snapshot installation on a follower.
 #[derive(Clone, Debug)]
 pub struct SnapshotInstall {
+    /// The metadata of the snapshot being installed.
     pub snapshot: Arc<Snapshot>,
-    /// Epoch of the leader that sends it. A later leader is asked first whether it has the entries after all.
+    /// The epoch of the leader that sends the snapshot. With a newer leader, the follower first fetches again, because
+    /// that leader may still have the entries.
     pub epoch: Epoch,
-    /// Bytes written so far.
+    /// Number of bytes received so far, which is the offset of the next chunk.
     pub offset: u64,
+    /// The current step of the installation.
     pub phase: InstallPhase,
 }
 
+/// The steps of a snapshot installation, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InstallPhase {
-    /// A chunk is asked for, or being written.
+    /// A chunk has been requested or is being written.
     Fetching,
-    /// The log's new base is on its way to the disk.
+    /// The snapshot is complete, and this write is persisting the new log base.
     Persisting(WriteToken),
-    /// The state machine is being brought there.
+    /// The application is restoring the state machine from the snapshot.
     Restoring,
 }
 
 impl RaftGroup {
-    /// The owner made a snapshot, and the log may forget what it contains.
+    /// Records a snapshot that the application has taken, and compacts the log up to `keep` entries before the
+    /// snapshot's base.
     pub(super) fn on_snapshot_taken(&mut self, snapshot: Arc<Snapshot>, keep: u64) {
         let to = snapshot.base.index.saturating_sub(keep).min(self.hw);
         let in_log = self.log.contains(snapshot.base) && !self.log.is_below_base(snapshot.base);
@@ -45,18 +53,20 @@ impl RaftGroup {
         self.compact_log(to);
     }
 
+    /// Compacts the log up to `upto`, but retains up to `keep` entries for members that may still need them.
     pub(super) fn on_compact(&mut self, upto: u64, keep: u64) {
         let (me, epoch, default_limit) = (self.config.me, self.epoch, upto.saturating_sub(keep));
         let mut to = upto.min(self.hw);
         for member in self.membership().members().into_iter().filter(|r| *r != me) {
             let Some(p) = self.leader_state.as_mut().and_then(|lead| lead.progress_mut(member)) else {
-                // Whoever leads next may have to serve anybody.
+                // The member's progress is unknown. Retain `keep` entries in case this replica becomes the leader.
                 to = to.min(default_limit);
                 continue;
             };
             let matched = if p.durable.epoch == epoch { p.durable.index } else { 0 };
             p.catching_up &= matched <= default_limit;
-            // The log goes on while a snapshot is sent and restored. Cut as usual, it could leave its taker in need of the next, for ever.
+            // The log grows while a snapshot is sent and restored. With the default limit, the follower could need
+            // another snapshot each time and never catch up.
             let limit = if p.catching_up {
                 upto.saturating_sub(keep.saturating_mul(SNAPSHOT_CATCH_UP_FACTOR))
             } else {
@@ -81,20 +91,21 @@ impl RaftGroup {
         }
     }
 
-    /// The follower's place is gone: it must begin at the snapshot.
+    /// Offers the latest snapshot to a follower whose position is in the compacted prefix. Requests a snapshot from the
+    /// application if no usable one exists.
     pub(super) fn offer_snapshot(&mut self, to: Replica) {
         let (now, retry) = (self.now, self.config.timing.retry);
         if self.assigned.quiesced {
-            // It lacks something: awake until it has it.
+            // Stay awake until the follower has caught up.
             self.unquiesce();
         }
         if let Some(p) = self.leader_state_mut().progress_mut(to) {
             p.pos = None;
-            // If that is lost the follower has nothing to ask for: it is called until it does.
+            // The offer may be lost, so resend `BeginEpoch` until the follower sends a request.
             p.begin_epoch_at = now + retry;
             p.begin_epoch_backoff = retry * 2;
         }
-        // One that ends before the log begins leads nowhere.
+        // A snapshot that ends before the log base would leave a gap.
         match self.snapshot.clone().filter(|s| s.base.index >= self.log.base.index) {
             Some(snapshot) => self.send(to, Message::NeedSnapshot { snapshot }),
             None => {
@@ -110,13 +121,14 @@ impl RaftGroup {
         }
         let stale = snapshot.base.index <= self.hw;
         let stale = self.config.mutate(RaftMutant::SnapshotBelowHw, stale, false);
-        // A snapshot below what is committed is of no use.
+        // Ignore a snapshot that covers only committed entries, and any offer while a downloaded snapshot is being
+        // applied.
         if stale || self.install.as_ref().is_some_and(|i| i.phase != InstallPhase::Fetching) {
             return;
         }
         let epoch = self.epoch;
         if let Some(install) = self.install.as_mut().filter(|i| i.snapshot.id == snapshot.id) {
-            // Under way already; it goes on where it was, wherever it comes from.
+            // This snapshot is already being downloaded. Continue at the current offset, even from a new leader.
             if core::mem::replace(&mut install.epoch, epoch) != epoch {
                 self.fetch_chunk();
             }
@@ -138,13 +150,15 @@ impl RaftGroup {
         self.send(leader, request);
     }
 
-    /// The log is about to be replaced: its end means nothing to the leader. Not so while a snapshot comes in and another leader
-    /// took office: its answer to the position shows what is needed now.
+    /// Returns `true` if a snapshot is about to replace the log, so that normal fetching must pause.
+    ///
+    /// Returns `false` if the epoch changed during the download. The follower then fetches from the new leader to find
+    /// out whether it still needs the snapshot.
     pub(super) fn is_installing(&self) -> bool {
         self.install.as_ref().is_some_and(|i| i.phase != InstallPhase::Fetching || i.epoch == self.epoch)
     }
 
-    /// The leader was silent.
+    /// Requests the current chunk again after a timeout or after contact with the leader was lost.
     pub(super) fn resume_install(&mut self) {
         if self.install.as_ref().is_some_and(|i| i.phase == InstallPhase::Fetching) {
             self.fetch_chunk();
@@ -170,7 +184,7 @@ impl RaftGroup {
         }
         match chunk {
             Some((bytes, last)) => self.send(to, Message::SnapshotChunk { id, offset, bytes, last }),
-            // Another one took its place.
+            // A newer snapshot has replaced the requested one.
             None => self.offer_snapshot(to),
         }
     }
@@ -197,21 +211,22 @@ impl RaftGroup {
             Ok(false) => self.fetch_chunk(),
             Ok(true) => self.apply_snapshot(),
             Err(()) => {
-                // Damaged on the way: discarded, and the position stated again.
+                // The snapshot was corrupted in transit. Discard it and start again with a fetch.
                 self.install = None;
                 self.fetch();
             }
         }
     }
 
-    /// The snapshot is durable: the log is based on it (P7). What continues it is kept.
+    /// Makes the downloaded, durable snapshot the base of the log (cluster-and-raft 4.4, P7). Later entries are
+    /// retained if the log contains the snapshot's base.
     fn apply_snapshot(&mut self) {
         let Some(install) = self.install.as_ref() else { return };
         let snapshot = Arc::clone(&install.snapshot);
         let stale = snapshot.base.index <= self.hw;
         let stale = self.config.mutate(RaftMutant::SnapshotBelowHw, stale, false);
         if stale {
-            // Others brought more meanwhile.
+            // The commit index reached the snapshot's base during the download.
             self.install = None;
             return self.fetch();
         }
@@ -228,7 +243,7 @@ impl RaftGroup {
         self.config_history.roll_back(self.log.end().index);
         self.config_history.rebase(snapshot.config_index, Arc::clone(&snapshot.config));
         let token = self.persist([Op::ApplySnapshot { snapshot, keep_log }]);
-        self.install.as_mut().expect("just seen").phase = InstallPhase::Persisting(token);
+        self.install.as_mut().expect("the installation was checked above").phase = InstallPhase::Persisting(token);
         self.follower_state.retry_at = wukong_base::time::Instant::NEVER;
     }
 
@@ -246,7 +261,7 @@ impl RaftGroup {
         if !self.install.as_ref().is_some_and(|i| i.phase == InstallPhase::Restoring) {
             return;
         }
-        let install = self.install.take().expect("just seen");
+        let install = self.install.take().expect("the installation was checked above");
         let base = install.snapshot.base.index;
         self.snapshot = Some(install.snapshot);
         if self.config.has_mutant(RaftMutant::SnapshotBelowHw) {

@@ -1,4 +1,5 @@
-//! What checks, metrics and owners may see of a replica; nothing elsewhere is decided by it.
+//! Accessors that expose a replica's state to the application, to metrics and to tests. They do not affect the
+//! protocol.
 
 use super::config::Replica;
 use super::group::{RaftGroup, Role};
@@ -7,153 +8,169 @@ use super::message::Entry;
 use wukong_base::ids::{Epoch, Position};
 
 impl RaftGroup {
+    /// Returns the current epoch, which may not be durable yet.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
+    /// Returns this replica's current role.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role
     }
 
+    /// Returns `true` if this replica has the leader role. It may have been deposed without knowing it yet.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
+    /// Returns the leader of the current epoch, or `None` if it is unknown.
     #[must_use]
     pub const fn leader(&self) -> Option<Replica> {
         self.leader
     }
 
+    /// Returns the commit index (high watermark).
     #[must_use]
     pub const fn hw(&self) -> u64 {
         self.hw
     }
 
-    /// What the owner, or the leader's, handed on of what is committed; at most `hw`.
+    /// Returns the index up to which the leader's application is known to have distributed the committed entries. It is
+    /// at most [`Self::hw`].
     #[must_use]
     pub const fn distributed(&self) -> u64 {
         self.distributed
     }
 
-    /// Entries that the last [`super::group::Op::Truncate`] removed, as far as they were in memory, last first. To be asked
-    /// when that operation is written.
+    /// Takes the entries that the last [`super::group::Op::Truncate`] removed, highest index first.
+    ///
+    /// Only entries that were in memory are included. The application should call this when it executes the truncation.
     pub fn take_truncated(&mut self) -> alloc::vec::Vec<Entry> {
         core::mem::take(&mut self.truncated)
     }
 
-    /// Bytes of entries that are not committed, as far as this leader counts them.
+    /// Returns the total size in bytes of the uncommitted entries, or 0 if this replica is not the leader.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> usize {
         self.leader_state.as_ref().map_or(0, |lead| lead.uncommitted_bytes)
     }
 
-    /// Whether a proposal would be taken now.
+    /// Returns `true` if a proposal would be accepted now.
     #[must_use]
     pub fn can_propose(&self) -> bool {
         self.proposal_refusal().is_none()
     }
 
-    /// No write is in flight.
+    /// Returns `true` if no write is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.journal.is_idle()
     }
 
-    /// It led, and gives way: until the slot has decided it must not forget that.
+    /// Returns `true` if this replica has started a handover that has not ended. The application must not evict the
+    /// replica until the slot has decided on the next leader.
     #[must_use]
     pub const fn is_handing_over(&self) -> bool {
         self.assigned.handover.is_some()
     }
 
-    /// The mark of the epoch it leads begins after this index.
+    /// Returns the last log index at the time this replica became leader, or `None` if it is not the leader.
     #[must_use]
     pub fn marker_index(&self) -> Option<u64> {
         self.leader_state.as_ref().map(|l| l.marker_index)
     }
 
+    /// Returns the bounds and epoch markers of the log, including items that are not durable yet.
     #[must_use]
     pub const fn log(&self) -> &Log {
         &self.log
     }
 
+    /// Returns the end of the log prefix that is on disk and that no in-flight write will truncate.
     #[must_use]
     pub fn durable(&self) -> Position {
         self.journal.durable()
     }
 
+    /// Returns the candidate that this replica voted for in the current epoch, if any.
     #[must_use]
     pub const fn voted_for(&self) -> Option<Replica> {
         self.voted_for
     }
 
-    /// The position up to which its log is known to be the leader's.
+    /// Returns the position up to which this follower's log is known to match the leader's log, or `None` if no match
+    /// is confirmed in this epoch.
     #[must_use]
     pub const fn validated(&self) -> Option<Position> {
         self.follower_state.validated
     }
 
+    /// Returns the entry at `index`, or `None` if it is not in memory.
     #[must_use]
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.tail.get(index)
     }
 
-    /// The leader's mark, hence everything before it, is committed.
+    /// Returns `true` if this is the leader and its epoch marker is committed. All earlier entries are then committed
+    /// too.
     #[must_use]
     pub fn is_epoch_committed(&self) -> bool {
         self.leader_state.as_ref().is_some_and(|l| l.epoch_committed)
     }
 
-    /// Index of the entry of the config in force.
+    /// Returns the log index of the active configuration.
     #[must_use]
     pub fn config_index(&self) -> u64 {
         self.config_history.index()
     }
 
+    /// Returns the number of outgoing messages that wait for the hard state to become durable.
     #[must_use]
     pub fn held_message_count(&self) -> usize {
         self.journal.held_count()
     }
 
-    /// What a leader knows a peer to have durably.
+    /// Returns the position that `peer` has reported as durable, or `None` if this replica is not the leader or does
+    /// not track `peer`.
     #[must_use]
     pub fn peer_durable(&self, peer: Replica) -> Option<Position> {
         self.leader_state.as_ref()?.progress(peer).map(|p| p.durable)
     }
 
-    /// Whether this leader has heard from a quorum within the last `election_timeout`.
+    /// Returns `true` if this is the leader and a quorum has been in contact within the last `election_timeout`.
     #[must_use]
     pub fn has_active_quorum(&self) -> bool {
         self.is_quorum_active()
     }
 
-    /// Whether a peer said that it knows the group to be settled.
+    /// Returns `true` if this is the leader and `peer` has acknowledged `Quiesce`.
     #[must_use]
     pub fn is_peer_quiesced(&self, peer: Replica) -> bool {
         self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.quiesce_acked)
     }
 
-    /// Bytes of entries in memory.
+    /// Returns the total size in bytes of the entries in memory.
     #[must_use]
     pub const fn tail_bytes(&self) -> usize {
         self.tail.bytes()
     }
 
-    /// Proposals and reads without an outcome.
+    /// Returns the number of proposals and reads that have no result yet.
     #[must_use]
     pub fn pending_requests(&self) -> usize {
         self.leader_state.as_ref().map_or(0, |l| l.proposals.len() + l.reads.len()) + self.forwarded_reads.len()
     }
 
-    /// Nothing is outstanding, and the leader said so.
+    /// Returns `true` if the leader has quiesced the group because it has no outstanding work.
     #[must_use]
     pub fn is_quiesced(&self) -> bool {
         self.assigned.quiesced
     }
 
-    /// Proposals are stopped, for a transfer or handover.
+    /// Returns `true` if a leadership transfer or handover is in progress. Proposals are rejected during that time.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.assigned.handover.is_some() || self.leader_state.as_ref().is_some_and(|l| l.transfer.is_some())

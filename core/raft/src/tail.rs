@@ -1,10 +1,10 @@
-//! The entries at the end of a log that are kept in memory, to be sent and committed without reading the disk.
+//! An in-memory cache of the latest log entries, so that they can be replicated and applied without disk reads.
 
 use super::message::Entry;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Entries `first ..= end` of the log; older ones are on disk only.
+/// A contiguous suffix of the log. Older entries are only on disk.
 #[derive(Clone, Debug, Default)]
 pub struct Tail {
     entries: VecDeque<Entry>,
@@ -12,38 +12,46 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// What was read of a log that ends at `end`.
+    /// Creates a tail from the last entries of a log whose last index is `end`.
     ///
     /// # Panics
-    /// A gap, or another end.
+    ///
+    /// Panics if the entries are not consecutive, or if the last one does not have index `end`.
     #[must_use]
     pub fn new(entries: Vec<Entry>, end: u64) -> Self {
-        assert!(entries.last().is_none_or(|last| last.index == end), "the tail ends where the log ends");
+        assert!(entries.last().is_none_or(|last| last.index == end), "the tail must end at the last log index");
         let mut tail = Self::default();
         entries.into_iter().for_each(|e| tail.push(e));
         tail
     }
 
-    /// Index of the oldest entry in memory, if there is one.
+    /// Returns the index of the oldest entry, or `None` if the tail is empty.
     #[must_use]
     pub fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|e| e.index)
     }
 
+    /// Returns the total size of the entries in bytes, as measured by [`Entry::size`].
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// Appends an entry.
+    ///
     /// # Panics
-    /// A gap.
+    ///
+    /// Panics if the entry's index does not directly follow that of the last entry.
     pub fn push(&mut self, entry: Entry) {
-        assert!(self.entries.back().is_none_or(|last| last.index + 1 == entry.index), "entries follow each other");
+        assert!(self.entries.back().is_none_or(|last| last.index + 1 == entry.index), "entry indexes must be consecutive");
         self.bytes += entry.size();
         self.entries.push_back(entry);
     }
 
-    /// Entries from `from` on, as many as fit into `max_bytes`, at least one. None: they are not in memory.
+    /// Returns the entries from index `from` on, up to a total size of `max_bytes`. The first entry is included even if
+    /// it exceeds the limit.
+    ///
+    /// Returns `None` if the tail is empty or starts after `from`.
     #[must_use]
     pub fn from(&self, from: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let first = self.first_index().filter(|first| *first <= from)?;
@@ -61,25 +69,26 @@ impl Tail {
         )
     }
 
+    /// Returns the entry at `index`, or `None` if it is not in the tail.
     #[must_use]
     pub fn get(&self, index: u64) -> Option<&Entry> {
         let first = self.first_index()?;
         self.entries.get(index.checked_sub(first)? as usize)
     }
 
-    /// Removes entries above `index`, and gives them to `into`, last first.
+    /// Removes the entries above `index` and appends them to `removed`, highest index first.
     pub fn truncate(&mut self, index: u64, removed: &mut Vec<Entry>) {
         while self.entries.back().is_some_and(|e| e.index > index) {
-            let entry = self.entries.pop_back().expect("just seen");
+            let entry = self.entries.pop_back().expect("the loop condition found an entry");
             self.bytes -= entry.size();
             removed.push(entry);
         }
     }
 
-    /// Lets entries up to `index` go, oldest first, while more than `keep_bytes` are held.
+    /// Evicts entries at or below `index`, oldest first, until the tail holds at most `keep_bytes`.
     pub fn trim(&mut self, index: u64, keep_bytes: usize) {
         while self.bytes > keep_bytes && self.entries.front().is_some_and(|e| e.index <= index) {
-            let entry = self.entries.pop_front().expect("just seen");
+            let entry = self.entries.pop_front().expect("the loop condition found an entry");
             self.bytes -= entry.size();
         }
     }

@@ -1,4 +1,6 @@
-//! Planned change of an elected leader (cluster-and-raft 4.17).
+//! Leadership transfer in an elected group (cluster-and-raft 4.17).
+//!
+//! The leader stops accepting proposals, waits until the target has the entire log, and sends it `TimeoutNow`.
 
 use super::config::Replica;
 use super::group::{Mode, Outcome, Output, RaftGroup, Role};
@@ -7,12 +9,16 @@ use wukong_base::ids::Epoch;
 use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
-/// A transfer that was asked for. Until it ends nothing new is admitted.
+/// A leadership transfer in progress. The leader rejects proposals until the transfer ends.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
+    /// The application's request ID, returned with the outcome.
     pub ctx: u64,
+    /// The voter that should become the leader.
     pub target: Replica,
+    /// When the transfer times out and the leader accepts proposals again.
     pub deadline: Instant,
+    /// Whether `TimeoutNow` has been sent to the target.
     pub sent: bool,
 }
 
@@ -35,7 +41,7 @@ impl RaftGroup {
         }
     }
 
-    /// The target may have caught up.
+    /// Sends `TimeoutNow` to the transfer target, once, when the target has the entire log on disk.
     pub(super) fn maybe_send_timeout_now(&mut self) {
         let end = self.log.end();
         let nonce = self.random();
@@ -58,7 +64,8 @@ impl RaftGroup {
                 lead.transfer = Some(Transfer { deadline: Instant::NEVER, ..t });
                 return;
             }
-            // Still leading: service goes on. A late TimeoutNow may yet cause an election, which is safe.
+            // The transfer timed out, so accept proposals again. A delayed `TimeoutNow` may still cause an election,
+            // which is safe.
             lead.transfer = None;
             let outcome = Outcome::Refused { kind: RefuseKind::Busy, leader: None };
             self.out.push_back(Output::Outcome { ctx: t.ctx, outcome });
@@ -72,7 +79,8 @@ impl RaftGroup {
         }
     }
 
-    /// A vote request that a leader of my epoch asked for.
+    /// Returns `true` if a vote request for `epoch` results from a transfer that the leader of the current epoch
+    /// started.
     pub(super) fn is_valid_transfer(&self, epoch: Epoch, token: Option<TransferToken>) -> bool {
         token.is_some_and(|t| t.epoch == self.epoch && epoch.0 == self.epoch.0 + 1)
     }

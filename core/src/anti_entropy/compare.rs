@@ -1,4 +1,5 @@
-//! The leader of a slot: compares what it has with what the others have, and wakes what differs.
+//! The slot leader's side of anti-entropy: compares the local channels with those of each other member, and wakes the
+//! channels that differ.
 
 use super::head_scan::{HeadScanner, ScanProgress, ScannedChannel};
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums, with_jitter};
@@ -11,29 +12,36 @@ use crate::store::{QueryResult, keys};
 use crate::time::Instant;
 use alloc::vec::Vec;
 
+/// The current step of a comparison.
 #[derive(Clone, Debug)]
 enum Phase {
-    /// Reading the own rows.
+    /// Reading the local head rows to compute their bucket sums.
     SumLocal,
-    /// A member was asked for its sums.
+    /// Waiting for the current member's bucket sums.
     AwaitSums,
-    /// It was asked for rows.
+    /// Waiting for the current member's rows in the buckets that differ.
     AwaitRows,
-    /// They are compared with the own ones; or were, and what was woken gets its time.
+    /// Comparing the member's `rows` with the local rows.
+    ///
+    /// `upto` is the last channel that `rows` covers, or `None` if they cover the rest of the slot. `done` is set when
+    /// the rows have been compared and only the delay that rate-limits wake-ups remains.
     CompareRows { rows: Vec<ReplicaSummary>, upto: Option<ChannelKey>, done: bool },
 }
 
-/// See the module.
+/// A comparison in progress between one local slot and its other members, one member at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
     slot: SlotId,
+    /// Matches responses to this comparison.
     scan_id: u64,
-    /// Members that can be reached, each with the sums of the channels that both have, last one first.
+    /// The reachable members that remain to be compared, each with the local sums of the channels that it shares with
+    /// this node. The last element is the current member.
     members: Vec<(Replica, BucketSums)>,
+    /// The buckets whose sums differ from those of the current member.
     differing_buckets: Buckets,
     phase: Phase,
     pub scanner: HeadScanner,
-    /// When the next page is read, or an answer has not come; NEVER while a page is read.
+    /// When to take the next step, or when the pending request times out. `Instant::NEVER` while a page is loading.
     pub next_step_at: Instant,
 }
 
@@ -47,7 +55,7 @@ impl AntiEntropy {
             }
             Some(Phase::CompareRows { upto: None, done: true, .. }) => self.next_member(env),
             Some(Phase::SumLocal | Phase::CompareRows { .. }) => self.load_local_page(env),
-            // It does not answer: next time.
+            // The request timed out. Skip this member until the next comparison.
             Some(Phase::AwaitSums | Phase::AwaitRows) => self.next_member(env),
             None => {}
         }
@@ -56,7 +64,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Begins with what has been due for longest.
+    /// Starts comparing the most overdue slot that this shard leads, if any is due.
     fn start_next_comparison(&mut self, env: &mut AntiEntropyEnv) {
         let now = env.ctx.now.mono;
         while let Some((slot, _)) = self.next_scan_at.iter().filter(|(_, at)| **at <= now).min_by_key(|(_, at)| **at) {
@@ -141,7 +149,7 @@ impl AntiEntropy {
         let Some((to, _)) = c.members.last().filter(|_| env.slots.leads(c.slot)) else {
             let interval = env.ctx.config.anti_entropy_interval;
             let jitter = with_jitter(env.ctx, interval / 8);
-            // Alone there is nobody to differ from.
+            // A standalone node has no other replicas, so it schedules no further comparison.
             let has_peers = env.ctx.config.replicas.len() > 1;
             return self.finish_comparison(env, if has_peers { interval + jitter } else { core::time::Duration::MAX });
         };
@@ -150,6 +158,7 @@ impl AntiEntropy {
         env.send(to, slot, scan_id, AntiEntropyMsg::GetSums);
     }
 
+    /// Ends the comparison and schedules the slot's next one after `delay`. `Duration::MAX` schedules none.
     fn finish_comparison(&mut self, env: &mut AntiEntropyEnv, delay: core::time::Duration) {
         let Some(c) = self.comparison.take() else { return };
         let now = env.ctx.now.mono;
@@ -222,6 +231,7 @@ impl Comparison {
         self.scan_id == scan_id && self.members.last().is_some_and(|(r, _)| *r == from)
     }
 
+    /// Adds the inactive channels of a page to the sums of each member that also replicates them.
     fn add_local_rows(&mut self, env: &mut AntiEntropyEnv, scanned: &[ScannedChannel]) {
         let AntiEntropyEnv { ctx, slots, channels } = env;
         let local = ctx.replica();
@@ -236,7 +246,8 @@ impl Comparison {
         }
     }
 
-    /// Channels that differ are served again until they do not. Returns how many.
+    /// Wakes the channels in `scanned` that differ from the current member's rows, so that replication repairs them.
+    /// Returns the number of channels woken.
     fn wake_differing(&mut self, env: &mut AntiEntropyEnv, scanned: &[ScannedChannel]) -> u32 {
         let AntiEntropyEnv { ctx, slots, channels } = env;
         let local = ctx.replica();

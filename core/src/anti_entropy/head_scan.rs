@@ -1,4 +1,6 @@
-//! A walk over the head rows of a slot, a page at a time, with what the slot's record says of each channel.
+//! Scans the channel head rows of a slot, one page at a time.
+//!
+//! Each page takes two loads: a range read of the head rows, then the dirty flag and the assignment of each channel.
 
 use crate::channel::Channels;
 use crate::ctx::{Ctx, LoadWaiter};
@@ -12,56 +14,63 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A channel on the way.
+/// The locally stored state of one scanned channel.
 #[derive(Clone, Debug)]
 pub(super) struct ScannedChannel {
-    /// The key of its head row, by which channels are ordered.
+    /// The key of the channel's head row, which defines the scan order.
     pub key: Bytes,
     pub channel: ChannelKey,
-    /// None: there is none, or it cannot be read.
+    /// The head row, or `None` if it is missing or cannot be decoded.
     head: Option<ChannelHead>,
+    /// Whether the channel has a dirty flag in the store.
     dirty: bool,
+    /// The channel's assignment, or `None` if it is missing or cannot be decoded.
     assignment: Option<Assignment>,
 }
 
-/// What a read gave.
+/// The state of a scan after a load has completed.
 pub(super) enum ScanProgress {
-    /// The next one is on its way.
+    /// The second load of the page has started.
     Loading,
+    /// The page is complete. `more` is `true` if another page follows.
     Page {
         scanned: Vec<ScannedChannel>,
         more: bool,
     },
+    /// A load failed.
     Unreadable,
 }
 
-/// See the module.
+/// A cursor over the head rows of one slot.
 #[derive(Clone, Debug)]
 pub(super) struct HeadScanner {
     slot: SlotId,
+    /// The first key of the next page (inclusive).
     from: Bytes,
+    /// The end key of the scan (exclusive).
     to: Bytes,
-    /// Channels of this page whose records are being read, and whether more follow.
+    /// The page whose dirty flags and assignments are loading, and whether another page follows.
     pending_page: Option<(Vec<ScannedChannel>, bool)>,
+    /// The ID of the loads for the current page.
     pub load_id: u64,
 }
 
 impl HeadScanner {
-    /// From behind `after`; None: from the first.
+    /// Creates a scanner that starts after channel `after`, or at the first channel if `after` is `None`.
     pub fn new(slot: SlotId, after: Option<&ChannelKey>) -> Self {
         use keys::table::HEAD;
         let from = after.map_or_else(|| keys::singleton(slot, HEAD), |c| keys::after(&keys::head(slot, c)));
         Self { slot, from, to: keys::table_end(slot, HEAD), pending_page: None, load_id: 0 }
     }
 
-    /// Up to this one, and no further.
+    /// Ends the scan at channel `upto` (inclusive). `None` leaves the end unchanged.
     pub fn set_end(&mut self, upto: Option<&ChannelKey>) {
         if let Some(upto) = upto {
             self.to = keys::after(&keys::head(self.slot, upto));
         }
     }
 
-    /// Asks for the next page.
+    /// Starts loading the next page.
     pub fn load_page(&mut self, ctx: &mut Ctx, load_id: u64) {
         self.load_id = load_id;
         let (from, to) = (self.from.clone(), self.to.clone());
@@ -70,7 +79,10 @@ impl HeadScanner {
         ctx.load(LoadWaiter::AntiEntropy(load_id), [query]);
     }
 
-    /// A read was answered. `others` are channels to look at too, ordered.
+    /// Handles a completed load. `results` is `None` if the load failed.
+    ///
+    /// `remote_rows` are another member's rows in key order. Their channels are included in the page that covers their
+    /// key, even if they have no local head row.
     pub fn on_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -125,12 +137,14 @@ impl ScannedChannel {
         Some(Self { key, channel, head: ChannelHead::decode(row).ok(), dirty: false, assignment: None })
     }
 
-    /// Both have a replica of the channel, as far as the slot's record is applied here.
+    /// Returns `true` if both `a` and `b` replicate the channel, according to the locally applied assignment.
     pub fn is_shared(&self, a: Replica, b: Replica) -> bool {
         self.assignment.as_ref().is_some_and(|r| !r.deleted && r.is_member(a) && r.is_member(b))
     }
 
-    /// What is here of the channel. What is left of a generation that is over goes.
+    /// Returns a summary of the local replica, or `None` if the head row or the assignment is missing.
+    ///
+    /// If the replica belongs to a deleted generation, starts removing it and returns `None`.
     pub fn summarize(&self, ctx: &mut Ctx, slots: &mut Slots, channels: &mut Channels) -> Option<ReplicaSummary> {
         let (head, assignment) = (self.head.as_ref()?, self.assignment.as_ref()?);
         if head.generation <= assignment.last_stale_generation() {

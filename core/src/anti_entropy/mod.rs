@@ -1,19 +1,22 @@
-//! Anti-entropy (cluster-and-raft 4.19): once an hour, and soon after a process or a leader is new, the leader of a slot compares the
-//! slot's settled channels with those of each other member. Whoever was away while a channel settled may lack entries that nobody
-//! remembers it to lack: its channel is woken, and replication does the rest. Nothing here changes a log.
+//! Anti-entropy: finds quiesced channels whose replicas differ (cluster-and-raft 4.19).
+//!
+//! A replica that was unreachable when its channel quiesced may be missing entries, and that fact is lost when the
+//! channel's leader is evicted or restarts. The slot leader therefore compares the slot's quiesced channels with each
+//! other member. It does so once an hour, and soon after it becomes leader or a peer comes up. It wakes the channels
+//! that differ, and normal replication repairs them. This module never modifies a log.
 //!
 //! ```text
-//!   leader of the slot                      member
-//!     reads its head rows, folds them         |
-//!     |--- AskSums --------------------------->| reads its own, folds them
-//!     |<-- Sums: 1,024 buckets, empty ones out |
-//!     |--- AskRows: buckets that differ ------>|
-//!     |<-- Rows: some, up to a channel --------|   and so on, up to the end
-//!     wakes what differs
+//!   slot leader                                 member
+//!     | hashes its head rows into buckets         |
+//!     |--- GetSums ------------------------------>| hashes its head rows into buckets
+//!     |<-- Sums: non-empty buckets (of 1,024) ----|
+//!     |--- GetRows: buckets that differ --------->|
+//!     |<-- Rows: one batch -----------------------| repeated up to the end of the slot
+//!     | wakes the channels that differ            |
 //! ```
 //!
-//! The leader of a slot is compared with every member. So if nothing differs, all are equal. One slot is compared at a time, one page of
-//! rows is read at a time, and a message that is lost only ends the comparison with that member until the next time.
+//! If every member matches the leader, all members match each other. A shard compares one slot at a time and reads one
+//! page of rows at a time. If a message is lost, that member is skipped until the next comparison.
 
 mod compare;
 mod head_scan;
@@ -35,26 +38,26 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// One sum for each bucket.
+/// One checksum per bucket: the wrapping sum of the hashes of the bucket's rows.
 type BucketSums = Box<[u64]>;
 
 fn empty_sums() -> BucketSums {
     alloc::vec![0; limits::ANTI_ENTROPY_BUCKETS].into_boxed_slice()
 }
 
-/// Spreads the bits of what was hashed over the whole word.
+/// Mixes the bits of a hash (the 64-bit finalizer of `MurmurHash3`).
 const fn mix_bits(mut h: u64) -> u64 {
     h = (h ^ (h >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     h = (h ^ (h >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
     h ^ (h >> 33)
 }
 
-/// Where a channel is counted: the same at every node.
+/// Returns the bucket of a channel. The result is the same on every node.
 fn bucket_of(channel: &ChannelKey) -> usize {
     mix_bits(payload_hash(channel.id.as_bytes()) ^ u64::from(channel.kind)) as usize % limits::ANTI_ENTROPY_BUCKETS
 }
 
-/// Adds a row. Sums do not depend on the order.
+/// Adds the hash of `row` to the sum of its bucket. The sums do not depend on the order of the rows.
 fn add_to_sums(sums: &mut BucketSums, row: &ReplicaSummary) {
     let mut h = payload_hash(row.channel.id.as_bytes());
     let dirty = u64::from(row.state == ReplicaState::Dirty);
@@ -67,15 +70,18 @@ fn add_to_sums(sums: &mut BucketSums, row: &ReplicaSummary) {
     *sum = sum.wrapping_add(h);
 }
 
-/// The machine of a shard.
+/// The anti-entropy state machine of a shard. It compares the slots that the shard leads and serves requests from other
+/// slot leaders.
 #[derive(Clone, Debug)]
 pub struct AntiEntropy {
-    /// When each slot is compared next, if it is led here.
+    /// When to compare each slot next, by slot number. Slots that this shard no longer leads are skipped.
     next_scan_at: BTreeMap<u16, Instant>,
+    /// The comparison in progress, if any.
     comparison: Option<compare::Comparison>,
     responder: serve::Responder,
-    /// Numbers of comparisons and of reads.
+    /// The last ID assigned to a comparison or a load.
     last_id: u64,
+    /// The deadline of the armed timer, or `Instant::NEVER` if none is armed.
     timer_at: Instant,
 }
 
@@ -91,10 +97,13 @@ impl Default for AntiEntropy {
     }
 }
 
-/// What a step may touch.
+/// The parts of the shard that anti-entropy uses.
 pub struct AntiEntropyEnv<'a> {
+    /// The shard's shared context: clock, configuration, links and storage access.
     pub ctx: &'a mut Ctx,
+    /// The shard's slots, used to check which of them it hosts and leads.
     pub slots: &'a mut Slots,
+    /// The shard's channels, used to check for activity and to wake those that differ.
     pub channels: &'a mut Channels,
 }
 
@@ -105,12 +114,14 @@ impl AntiEntropyEnv<'_> {
     }
 }
 
+/// Returns a random duration between `base` and twice `base`.
 fn with_jitter(ctx: &mut Ctx, base: Duration) -> Duration {
     base + Duration::from_nanos(ctx.jitter() % (base.as_nanos() as u64).max(1))
 }
 
 impl AntiEntropy {
-    /// This node leads the slot from now on: what its leader before knew of others is not known here.
+    /// Schedules an early comparison of `slot` after this node became its leader, because the new leader does not know
+    /// which replicas lag.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let at = ctx.now.mono + with_jitter(ctx, ctx.config.anti_entropy_delay);
         let scan_at = self.next_scan_at.entry(slot.0).or_insert(Instant::NEVER);
@@ -118,13 +129,16 @@ impl AntiEntropy {
         self.arm_timer(ctx);
     }
 
-    /// A process is there that was not, or could not be reached, or took nothing while it restored a snapshot.
+    /// Schedules an early comparison of all slots, because a peer may have missed entries. Called when a peer has
+    /// started, reconnected or finished restoring a snapshot.
     pub fn on_peer_up(&mut self, ctx: &mut Ctx) {
         let at = ctx.now.mono + with_jitter(ctx, ctx.config.anti_entropy_delay);
         self.next_scan_at.values_mut().for_each(|scan_at| *scan_at = (*scan_at).min(at));
         self.arm_timer(ctx);
     }
 
+    /// Handles an anti-entropy request or response from another node. Messages for slots that this shard does not host
+    /// are ignored.
     pub fn on_message(
         &mut self,
         env: &mut AntiEntropyEnv,
@@ -149,7 +163,8 @@ impl AntiEntropy {
         self.arm_timer(env.ctx);
     }
 
-    /// Rows that one of both sides asked for.
+    /// Handles a completed load, either for the comparison or for a request being served. `results` is `None` if the
+    /// load failed.
     pub fn on_loaded(&mut self, env: &mut AntiEntropyEnv, load_id: u64, results: Option<Vec<QueryResult>>) {
         if self.comparison.as_ref().is_some_and(|c| c.scanner.load_id == load_id) {
             self.on_comparison_loaded(env, results);
@@ -159,6 +174,7 @@ impl AntiEntropy {
         self.arm_timer(env.ctx);
     }
 
+    /// Handles the anti-entropy timer: starts due comparisons, loads the next pages and expires requests.
     pub fn on_timer(&mut self, env: &mut AntiEntropyEnv) {
         self.timer_at = Instant::NEVER;
         self.tick_comparison(env);

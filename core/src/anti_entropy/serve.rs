@@ -1,4 +1,4 @@
-//! The member that is asked: sums, or rows, of its own head rows.
+//! The member's side of anti-entropy: scans the local head rows and returns bucket sums or rows to the slot leader.
 
 use super::head_scan::{HeadScanner, ScanProgress};
 use super::{AntiEntropy, AntiEntropyEnv, BucketSums, add_to_sums, bucket_of, empty_sums};
@@ -11,27 +11,28 @@ use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// What the leader of a slot wants to know.
+/// A request from a slot leader for bucket sums or for rows.
 #[derive(Clone, Debug)]
 pub(super) struct ScanRequest {
     pub from: Replica,
     pub slot: SlotId,
     pub scan_id: u64,
-    /// Rows of these buckets behind this channel; None: sums.
+    /// For a rows request, the buckets to return and the channel after which to start. `None` requests the bucket sums.
     pub row_filter: Option<(Buckets, Option<ChannelKey>)>,
 }
 
+/// The request being served, with its partial result.
 #[derive(Clone, Debug)]
 struct ActiveRequest {
     request: ScanRequest,
     scanner: HeadScanner,
     sums: BucketSums,
     rows: Vec<ReplicaSummary>,
-    /// When the next page is read; NEVER while one is.
+    /// When to load the next page. `Instant::NEVER` while a page is loading.
     next_page_at: Instant,
 }
 
-/// One is answered at a time.
+/// Queues requests from slot leaders and serves them one at a time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Responder {
     queue: VecDeque<ScanRequest>,
@@ -47,7 +48,7 @@ impl Responder {
 impl AntiEntropy {
     pub(super) fn on_request(&mut self, env: &mut AntiEntropyEnv, request: ScanRequest) {
         let queue = &mut self.responder.queue;
-        // Whoever asks again has given up what it asked before.
+        // A new request supersedes a queued one from the same leader for the same slot.
         queue.retain(|queued| (queued.from, queued.slot) != (request.from, request.slot));
         if queue.len() < limits::ANTI_ENTROPY_REQUESTS_MAX {
             queue.push_back(request);
@@ -94,7 +95,7 @@ impl AntiEntropy {
             ScanProgress::Loading => return,
             ScanProgress::Page { scanned, more } => (scanned, more),
             ScanProgress::Unreadable => {
-                // Whoever asked gives up after a while.
+                // Send no response. The request will time out at the leader.
                 self.responder.active = None;
                 return self.serve_next(env);
             }

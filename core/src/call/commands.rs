@@ -1,5 +1,8 @@
-//! Commands that a user has not taken (semantics 6.5). Nothing is written per command: every channel that a user is in may have some
-//! above their cursor, which only moves when they say that they dealt with them.
+//! Sync and acknowledgment of command messages, which are messages with the `sync_once` flag (semantics 6.5).
+//!
+//! No per-user row is written when a command is sent. Instead, a user has one command cursor per channel, and a sync
+//! reads all of the user's channels for commands above these cursors. A cursor advances only when the user acknowledges
+//! the commands that a sync returned.
 
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
@@ -22,29 +25,35 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
+/// The state of a command sync, which scans the user's channels page by page and returns the oldest unacknowledged
+/// commands.
 #[derive(Clone, Debug)]
 pub(super) struct CommandSyncCall {
     uid: Text,
-    /// Channels of this page of rows that may have commands, and how far they have taken them.
+    /// The channels of the current page that may have commands, each with the user's last acknowledged seq.
     channels: Vec<(ChannelKey, u64)>,
-    /// The last row of that page, if there are more.
+    /// The last key of the current page. `None` before the first page is loaded and on the last page.
     after_key: Option<Bytes>,
     reads: ParallelReads,
     oldest: OldestCommands,
-    /// Something was handed out before.
+    /// Whether an earlier sync left a row of unacknowledged commands.
     has_unacked: bool,
-    /// The answer, while what it hands out is being recorded.
+    /// The commands to return. They are held here until the [`UnackedCommands`] row is committed.
     selected: Vec<(ChannelKey, Record)>,
+    /// The event summaries of the selected commands.
     events: Events,
 }
 
-/// By uid, the newest sync that has handed out. A call that began before it was most likely given up by its caller. If such a sync
-/// took its place, or such an acknowledgement counted for it, commands would be passed that nobody got.
+/// Maps each uid to the call number of the newest sync that has selected commands to return.
+///
+/// The client has most likely abandoned any older call. An older sync must therefore not overwrite the
+/// [`UnackedCommands`] row, and an older acknowledgment must not apply to it. Otherwise the cursors would skip commands
+/// that the client never received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NewestSyncs(BTreeMap<Text, u64>);
 
 impl NewestSyncs {
-    /// Forgets those that have overtaken none of the calls that still wait.
+    /// Removes the entries that are not newer than any pending call. `oldest_pending` is `None` if no call is pending.
     pub fn prune(&mut self, oldest_pending: Option<u64>) {
         self.0.retain(|_, call| oldest_pending.is_some_and(|oldest| oldest < *call));
     }
@@ -54,6 +63,7 @@ impl NewestSyncs {
     }
 }
 
+/// Starts a command sync that returns at most `limit` commands. A `limit` of 0 selects the default.
 pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, uid: Text, limit: u32) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
@@ -71,7 +81,8 @@ pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, uid: Text, limit: u32
 }
 
 impl CommandSyncCall {
-    /// The next page of what they are in, and of what they have taken; with the first one, what they were handed out last.
+    /// Loads the next page of the user's memberships and command cursors. With the first page, also loads the
+    /// [`UnackedCommands`] row.
     fn load_page(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let page_query = |table| user_page_query(env, table, &self.uid, self.after_key.as_ref());
         let mut queries = alloc::vec![page_query(table::MEMBERSHIP)?, page_query(table::COMMAND_CURSOR)?];
@@ -85,6 +96,7 @@ impl CommandSyncCall {
         Ok(NextAction::Wait(CallState::CommandSync(self)))
     }
 
+    /// Collects the channels of a loaded page that may have commands, and starts to read them.
     pub fn on_rows(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -100,7 +112,8 @@ impl CommandSyncCall {
         let (Some((memberships, more)), Some((cursors, more_cursors))) = (pages.next(), pages.next()) else {
             return Err(CORRUPT);
         };
-        // Both tables have one order. What lies behind the end of the shorter page is read again with the next one.
+        // Both tables are sorted by channel after the 3-byte slot and table prefix. The combined page ends at the lower
+        // of the two end keys. Rows after that key are loaded again with the next page.
         let page_ends = [next_page_key(env, &memberships, more)?, next_page_key(env, &cursors, more_cursors)?];
         self.after_key = page_ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
         let after_key = self.after_key.clone();
@@ -117,7 +130,7 @@ impl CommandSyncCall {
                 candidates.insert(channel.clone(), acked_seqs.get(&channel).copied().unwrap_or(0));
             }
         }
-        // Who needs no membership may have got commands before anything else.
+        // A participant, such as either user of a person channel, can receive commands without having a membership row.
         let is_participant = |c: &ChannelKey| kind::participants(c, false).any(|p| *p == *self.uid);
         candidates.extend(acked_seqs.into_iter().filter(|(c, _)| is_participant(c)));
         self.channels = candidates.into_iter().collect();
@@ -125,7 +138,8 @@ impl CommandSyncCall {
         self.resume(env, newest_syncs, call)
     }
 
-    /// Reads what is left of this page, then the next one.
+    /// Reads the remaining channels of the current page, then loads the next page. After the last page, records the
+    /// selected commands.
     fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, newest_syncs: &mut NewestSyncs, call: u64) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
             let (channel, acked_seq) = &self.channels[index];
@@ -142,7 +156,8 @@ impl CommandSyncCall {
         }
         let up_to = core::mem::take(&mut self.oldest).finish(&mut self.selected, &mut self.events);
         if newest_syncs.has_newer_sync(&self.uid, call) {
-            // As if it had been first, and the later one had replaced what it recorded.
+            // Respond without recording. The result is the same as if this sync had finished first and the newer sync
+            // had overwritten its row.
             return Ok(self.respond());
         }
         let uid = self.uid.detached();
@@ -151,6 +166,7 @@ impl CommandSyncCall {
         Ok(next)
     }
 
+    /// Handles the commands that were read from `channels[part]`.
     pub fn on_read(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -159,7 +175,7 @@ impl CommandSyncCall {
         part: u32,
         response: ReadResponse,
     ) -> StepResult {
-        // A part that cannot be read would look like a channel without commands.
+        // Fail the whole call, because a skipped channel would look like a channel without commands.
         response.result.clone()?;
         self.reads.on_response(response.bytes());
         if let Some((channel, _)) = self.channels.get(part as usize) {
@@ -168,7 +184,8 @@ impl CommandSyncCall {
         self.resume(env, newest_syncs, call)
     }
 
-    /// What is handed out is recorded before it is, so that its acknowledgement means something after a crash, too.
+    /// Commits the positions of the selected commands before the response is sent, so that they can still be
+    /// acknowledged after a crash.
     fn record_unacked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, unacked: UnackedCommands) -> StepResult {
         if unacked.up_to.is_empty() && !self.has_unacked {
             return Ok(self.respond());
@@ -183,26 +200,33 @@ impl CommandSyncCall {
     }
 }
 
-/// A command that may be handed out.
+/// A command that may be included in the response.
 #[derive(Clone, Debug)]
 struct CandidateCommand {
-    /// When it came, or a younger one before it in its channel: no channel is handed out with gaps.
+    /// The highest [`Record::order_key`] of this command and the earlier commands of its channel. Sorting by this key
+    /// preserves seq order, so the response has no gaps within a channel.
     order_key: (u64, i64),
-    /// Its channel in `OldestCommands::channels`.
+    /// The index of the command's channel in `OldestCommands::channels`.
     channel_index: usize,
     record: Record,
     events: Option<Box<MessageEvents>>,
 }
 
-/// The oldest commands of all that were read so far. Those of a busy channel hold up others until they are dealt with, not for ever.
+/// The oldest commands among all that were read so far.
+///
+/// Selecting by age prevents starvation: a busy channel delays other channels only until its older commands are
+/// acknowledged.
 #[derive(Clone, Debug, Default)]
 struct OldestCommands {
+    /// The maximum number of commands in the response.
     limit: usize,
     commands: Vec<CandidateCommand>,
+    /// The total size of `commands` in bytes.
     bytes: usize,
-    /// A channel has more than was read at once: what is younger than the last of these waits for the others.
+    /// The highest order key that may be returned, or `None` if there is no such limit. It is set when the byte limit
+    /// truncated the read of a channel, because newer commands must wait for that channel's remaining ones.
     cutoff: Option<(u64, i64)>,
-    /// Where something was read: how many commands, and up to which seq all was looked at.
+    /// One entry per non-empty read: the channel, the number of commands read, and the last seq scanned.
     channels: Vec<(ChannelKey, usize, u64)>,
 }
 
@@ -223,13 +247,14 @@ impl OldestCommands {
         if is_truncated && order_key.0 > 0 {
             self.cutoff = Some(self.cutoff.map_or(order_key, |cutoff| cutoff.min(order_key)));
         }
-        // Now and then, so that each is moved a few times at most.
+        // Trim only at twice the limit, so that each command is sorted a few times at most.
         if self.commands.len() >= 2 * self.limit || self.bytes > 2 * limits::SYNC_BYTES_MAX as usize {
             self.trim();
         }
     }
 
-    /// Younger ones go that the answer has no room for; at least one stays.
+    /// Sorts the commands by age and drops the newer ones that do not fit in the response. The byte limit never drops
+    /// the oldest command.
     fn trim(&mut self) {
         self.commands.sort_unstable_by_key(|c| (c.order_key, c.record.seq));
         self.bytes = 0;
@@ -247,7 +272,8 @@ impl OldestCommands {
         self.commands.truncate(keep_count);
     }
 
-    /// The answer, and how far it goes in each channel.
+    /// Moves the commands to return into `selected` and `events`. Returns, for each channel, the seq to which an
+    /// acknowledgment advances the cursor.
     fn finish(mut self, selected: &mut Vec<(ChannelKey, Record)>, events: &mut Events) -> Vec<(ChannelKey, u64)> {
         self.trim();
         let mut selected_by_channel = alloc::vec![(0, 0); self.channels.len()];
@@ -258,18 +284,21 @@ impl OldestCommands {
             selected.push((ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind }, c.record));
         }
         let to_position = |((channel, read_count, scanned_to), (selected_count, last_seq))| {
-            // Hidden ones before the first that is left over are dealt with, too.
+            // If all commands that were read are returned, the cursor also skips the hidden commands in the scanned
+            // range.
             let last_seq = if selected_count == read_count { scanned_to } else { last_seq };
             (last_seq > 0).then_some((selected_count == 0, channel, last_seq))
         };
         let mut up_to: Vec<_> = self.channels.into_iter().zip(selected_by_channel).filter_map(to_position).collect();
-        // Where all were hidden can wait.
+        // Channels without a returned command sort last, so they are dropped first. A later sync can advance their
+        // cursors.
         up_to.sort_unstable();
         up_to.truncate(limits::COMMAND_SYNC_CHANNELS_MAX);
         up_to.into_iter().map(|(_, channel, last_seq)| (channel, last_seq)).collect()
     }
 }
 
+/// Starts the acknowledgment of the commands that the user's last sync returned.
 pub(super) fn start_ack(env: &mut CallEnv<'_>, call: u64, uid: Text) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let slot = env.slot_of(&uid);
@@ -280,7 +309,7 @@ pub(super) fn start_ack(env: &mut CallEnv<'_>, call: u64, uid: Text) -> StepResu
     Ok(NextAction::Wait(CallState::CommandAck(uid)))
 }
 
-/// What was handed out was read: it is taken.
+/// Advances the user's command cursors to the positions in the loaded [`UnackedCommands`] row.
 pub(super) fn on_unacked_loaded(
     env: &mut CallEnv<'_>,
     newest_syncs: &NewestSyncs,

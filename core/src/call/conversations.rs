@@ -1,9 +1,10 @@
-//! Conversations: a user's membership rows beside what their channels hold (http-api 7, semantics 6.3, 6.4).
+//! Conversation lists, built from a user's membership rows and the messages of those channels (http-api 7, semantics
+//! 6.3, 6.4).
 //!
-//! All rows are read, page by page. While they fit the answer, their channels are read at once. When there are more, the newest message
-//! of each channel is looked at first, and the channels with the newest ones stay.
+//! A sync loads all membership rows page by page. If they all fit in the response, it reads their channels directly.
+//! Otherwise it first ranks the channels by their newest message and keeps the most recent ones.
 //!
-//! An answer has room for so many bytes, whatever its messages are: each conversation gets its part of what is left when it is read.
+//! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget.
 
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows, invalid_channel};
@@ -23,21 +24,25 @@ use bytes::Bytes;
 use core::cmp::Reverse;
 use wukong_proto::Text;
 
-/// Older than any message.
+/// The order key of a conversation without visible messages. It sorts before the key of any message.
 const NO_MESSAGE_KEY: (u64, i64) = (0, 0);
 
-/// One row that is being read.
+/// A membership row, together with the data that has been read from its channel.
 #[derive(Clone, Debug)]
 struct ConversationRow {
+    /// The channel in stored form.
     channel: ChannelKey,
+    /// The channel id that the client uses. In a person channel, this is the uid of the other user.
     client_channel_id: Text,
     membership: Membership,
-    /// The client's own last seq of this channel.
+    /// The last seq that the client has of this channel, or `None` if the request does not list the channel.
     client_seq: Option<u64>,
-    /// When the newest message that is shown came, `NOTHING` if none is; unknown before it was looked at.
+    /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
+    /// ranked.
     newest_key: Option<(u64, i64)>,
+    /// The messages of the channel. `None` if they have not been read yet or were dropped to limit the response size.
     response: Option<Box<ReadResponse>>,
-    /// Bytes that it may bring, while it is being read.
+    /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
     byte_budget: usize,
 }
 
@@ -55,45 +60,50 @@ impl ConversationRow {
     }
 }
 
-/// What is asked for.
+/// The kind of list that the caller requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum QueryKind {
-    /// The conversations with the newest messages.
+    /// The conversations that have the most recent messages, newest first.
     Newest,
-    /// Exactly these, in this order, whatever they hold.
+    /// The conversations listed in the request, in request order, including those without messages.
     ByChannels,
-    /// The names of all channels.
+    /// The keys of all of the user's channels, without messages.
     AllChannels,
-    /// So many names, in the order of their rows.
+    /// At most this many channel keys, in the order of the membership rows.
     ChannelPage(usize),
 }
 
-/// What the reads under way are for.
+/// The purpose of the channel reads in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// To see which rows stay: those from this one on were not looked at.
+    /// Reading the newest message of each channel to decide which rows to keep. The value is the index of the first row
+    /// to rank.
     Ranking(usize),
+    /// Reading the messages for the response.
     Reading,
 }
 
-/// A list of conversations on its way.
+/// The state of a call that lists a user's conversations or channels.
 #[derive(Clone, Debug)]
 pub(super) struct ConversationSyncCall {
     query: ConversationSync,
     query_kind: QueryKind,
     rows: Vec<ConversationRow>,
-    /// The last row that was read, if there are more.
+    /// The key after which the next page of membership rows starts. `None` before the first page and after the last
+    /// page.
     after_key: Option<Bytes>,
     phase: Phase,
     reads: ParallelReads,
-    /// Of the messages read so far.
+    /// The total size in bytes of the channel responses stored in `rows`.
     bytes: usize,
-    /// Of the parts of those that are being read.
+    /// The sum of the byte budgets of the reads in flight.
     reserved_bytes: usize,
-    /// There was no room for conversations that are as old.
+    /// The highest order key of a conversation that was dropped to limit the response size. Conversations that are not
+    /// newer are dropped too. `None` if none was dropped.
     cutoff: Option<(u64, i64)>,
 }
 
+/// Starts a sync of the user's most recent conversations.
 pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, mut query: ConversationSync) -> StepResult {
     query.msg_count = query.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
     query.last_seqs.sort_unstable();
@@ -108,12 +118,14 @@ pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, mut query: Conversati
     sync.load_page(env, call)
 }
 
+/// Starts a call that returns the keys of all channels in the user's conversation list.
 pub(super) fn list_channels(env: &mut CallEnv<'_>, call: u64, uid: Text) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let query = ConversationSync { uid, msg_count: 1, ..ConversationSync::default() };
     ConversationSyncCall::new(query, QueryKind::AllChannels, Vec::new()).load_page(env, call)
 }
 
+/// Starts a call that returns one page of the user's channel keys, beginning after the channel `after`.
 pub(super) fn list_channels_after(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -132,6 +144,7 @@ pub(super) fn list_channels_after(
     .load_page(env, call)
 }
 
+/// Starts a sync of the given conversations. Each entry of `channels` is a client channel id and a channel type.
 pub(super) fn sync_by_channels(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -174,14 +187,14 @@ impl ConversationSyncCall {
         Self { query, query_kind, rows, after_key: None, phase, reads, bytes: 0, reserved_bytes: 0, cutoff: None }
     }
 
-    /// The next page of the user's rows.
+    /// Loads the next page of the user's membership rows.
     fn load_page(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let query = user_page_query(env, table::MEMBERSHIP, &self.query.uid, self.after_key.as_ref())?;
         env.load(call, [query]);
         Ok(NextAction::Wait(CallState::ConversationSync(Box::new(self))))
     }
 
-    /// Rows were read.
+    /// Handles the loaded membership rows.
     pub fn on_rows(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -219,7 +232,7 @@ impl ConversationSyncCall {
         Ok(NextAction::Respond(ApiResponse::Channels(channels)))
     }
 
-    /// Of the conversations by their newest messages: how many come before the answer, and how many it may hold.
+    /// Returns the number of conversations to skip in newest-first order, and the maximum number to return.
     fn skip_and_take(&self, env: &CallEnv<'_>) -> (usize, usize) {
         if self.query.page <= 0 {
             return (0, env.ctx.config.conversations_max as usize);
@@ -229,12 +242,13 @@ impl ConversationSyncCall {
         (skip, size)
     }
 
-    /// A page of rows is there: while more were read than the answer may hold, those with the newest messages stay.
+    /// Chooses the next step after a page is loaded or ranked: ranks the rows if there are more than the response can
+    /// hold, loads the next page, or reads the messages.
     fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let (skip, take) = self.skip_and_take(env);
         let skip = env.ctx.mutate(Mutant::ConversationsPageSkipsFirst, skip, skip + usize::from(skip > 0));
         if self.rows.len() > take && self.rows.iter().any(|row| row.newest_key.is_none()) {
-            // Those that stayed stand before those of this page.
+            // The ranked rows of earlier pages come before the unranked rows of this page.
             let ranked = self.rows.iter().take_while(|row| row.newest_key.is_some()).count();
             (self.phase, self.reads) = (Phase::Ranking(ranked), ParallelReads::default());
             self.start_reads(env, call);
@@ -250,7 +264,8 @@ impl ConversationSyncCall {
         self.read_messages(env, call)
     }
 
-    /// All rows were looked at: what has nothing to show takes nobody's place.
+    /// Keeps only the most recent conversations once all loaded rows are ranked. Conversations without visible messages
+    /// are dropped first, so they do not count toward the limit.
     fn on_ranked(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if self.query_kind == QueryKind::Newest {
             self.rows.retain(|row| row.newest_key != Some(NO_MESSAGE_KEY));
@@ -264,7 +279,7 @@ impl ConversationSyncCall {
         self.select_rows(env, call)
     }
 
-    /// The rows are those of the answer: their channels are read.
+    /// Reads the messages of the selected conversations, or responds immediately if no messages are needed.
     fn read_messages(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if self.query_kind == QueryKind::AllChannels {
             let mut channels: Vec<ChannelKey> = self.rows.into_iter().map(|row| row.channel).collect();
@@ -279,7 +294,7 @@ impl ConversationSyncCall {
         Ok(NextAction::Wait(CallState::ConversationSync(self)))
     }
 
-    /// Channels are read, as many as may be at once.
+    /// Starts as many channel reads as the concurrency limit allows.
     fn start_reads(&mut self, env: &mut CallEnv<'_>, call: u64) {
         let first_index = if let Phase::Ranking(first_index) = self.phase { first_index } else { 0 };
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.rows.len() - first_index) {
@@ -295,7 +310,7 @@ impl ConversationSyncCall {
                 continue;
             }
             let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
-            // What else a channel holds can be read there.
+            // Split the remaining budget evenly. The client can fetch omitted messages with a message sync.
             let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
             let bytes = remaining_bytes / (self.rows.len() - index);
             (self.reserved_bytes, self.rows[index].byte_budget) = (self.reserved_bytes + bytes, bytes);
@@ -304,7 +319,10 @@ impl ConversationSyncCall {
         }
     }
 
-    /// Keeps what was read of a channel, as far as there is room.
+    /// Stores the messages that were read for `rows[index]`.
+    ///
+    /// If the total size exceeds the limit, reduces each conversation to its newest message and then drops the oldest
+    /// conversations.
     fn store_response(&mut self, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
         let Some(row) = self.rows.get_mut(index) else { return Ok(()) };
         self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
@@ -319,7 +337,8 @@ impl ConversationSyncCall {
         self.bytes -=
             self.rows.iter_mut().filter_map(|row| row.response.as_deref_mut()).map(drop_older_messages).sum::<usize>();
         while self.bytes > limits::CONVERSATION_NEWEST_BYTES {
-            // Nobody would see that something lacks that they named, or that is on no page.
+            // Fail instead of dropping a conversation. The caller would not notice that a requested conversation is
+            // missing, or that a conversation appears on no page.
             if self.query_kind == QueryKind::ByChannels || self.query.page > 0 {
                 return Err(Refusal::invalid(
                     "the newest messages of these conversations are too long for one answer: ask for fewer at once",
@@ -332,7 +351,7 @@ impl ConversationSyncCall {
         Ok(())
     }
 
-    /// Of all that were read, the conversation with the oldest newest message goes, if there is one.
+    /// Drops the messages of the least recently active conversation. Returns `false` if no conversation has messages.
     fn drop_oldest_conversation(&mut self) -> bool {
         let newest_key = |row: &ConversationRow| Some(row.response.as_ref()?.records.last()?.order_key());
         let read_rows = self.rows.iter_mut().filter_map(|row| Some((newest_key(row)?, row)));
@@ -342,7 +361,9 @@ impl ConversationSyncCall {
         true
     }
 
-    /// One channel was read. A partial list would look complete: one that cannot be read fails the call.
+    /// Handles the result of reading the channel of `rows[part]`.
+    ///
+    /// A failed read fails the whole call, because a partial list would look complete to the caller.
     pub fn on_read(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -376,7 +397,7 @@ impl ConversationSyncCall {
     }
 }
 
-/// The bytes of messages that are left out, with what became of them.
+/// Removes all messages except the newest one, along with their events. Returns the number of bytes freed.
 fn drop_older_messages(response: &mut ReadResponse) -> usize {
     let bytes_before = response.bytes();
     let older_count = response.records.len().saturating_sub(1);
@@ -386,11 +407,13 @@ fn drop_older_messages(response: &mut ReadResponse) -> usize {
     bytes_before - response.bytes()
 }
 
-/// A row that takes part in the answer, with its client form (http-api 7.1 steps 3 and 6).
+/// Builds the row for a membership, or returns `None` if the response excludes the channel (http-api 7.1 steps 3 and
+/// 6).
 fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
     let client_channel_id = match channel.kind {
         channel_type::PERSON => Text::from(channel::peer(&channel.id, &query.uid)?),
-        // An agent's user named it by its own uid, but reads go by the pair (http-api 2.6).
+        // An agent channel also keeps its stored id. The user sends to it under their own uid, but reads use the id of
+        // the pair (http-api 2.6).
         _ => channel.id.clone(),
     };
     if &*client_channel_id == channel::SYSTEM_UID {
@@ -403,13 +426,13 @@ fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Members
     Some(ConversationRow { client_seq, ..ConversationRow::new(channel, client_channel_id, membership) })
 }
 
-/// What the client holds of a channel; the list is sorted.
+/// Returns the last seq that the client reported for a channel. `query.last_seqs` must be sorted.
 fn client_last_seq(query: &ConversationSync, client_channel_id: &Text, kind: u8) -> Option<u64> {
     let index = query.last_seqs.partition_point(|(c, k, _)| (c, *k) < (client_channel_id, kind));
     query.last_seqs.get(index).filter(|(c, k, _)| c == client_channel_id && *k == kind).map(|(_, _, seq)| *seq)
 }
 
-/// The lowest seq wanted of a channel (http-api 7.1 step 4).
+/// Returns the lowest seq to read from the channel (http-api 7.1 step 4).
 fn lower_bound(query: &ConversationSync, row: &ConversationRow) -> u64 {
     let from = match row.client_seq {
         Some(seq) if seq > 0 => seq.saturating_add(1),
@@ -419,11 +442,13 @@ fn lower_bound(query: &ConversationSync, row: &ConversationRow) -> u64 {
     from.max(visibility_floor(&row.membership) + 1)
 }
 
-/// Nothing at or below it is visible or counted (semantics 6.3.2).
+/// Returns the seq up to which messages are invisible to the member and do not count as unread (semantics 6.3.2).
 pub(super) fn visibility_floor(membership: &Membership) -> u64 {
     membership.join_seq.saturating_sub(1).max(membership.deleted_to)
 }
 
+/// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were
+/// dropped.
 fn build_conversation(ctx: &Ctx, query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
     let response = row.response?;
     let last_seq = response.last;

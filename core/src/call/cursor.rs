@@ -1,4 +1,5 @@
-//! Read positions that a back end moves (http-api 7.5 to 7.7, semantics 6.3).
+//! API calls that move a user's read cursor: clear unread, set unread and delete conversation (http-api 7.5 to 7.7,
+//! semantics 6.3).
 
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
 use crate::api::CursorMove;
@@ -10,7 +11,7 @@ use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use wukong_proto::Text;
 
-/// A read position that is to move, once the channel's end is known.
+/// The state of a cursor move while the channel's last seq is being read.
 #[derive(Clone, Debug)]
 pub(super) struct MoveCursorCall {
     uid: Text,
@@ -18,6 +19,7 @@ pub(super) struct MoveCursorCall {
     to: CursorMove,
 }
 
+/// Starts a cursor move by reading the channel's last seq, from which the new position is computed.
 pub(super) fn move_cursor(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -38,6 +40,7 @@ pub(super) fn move_cursor(
 }
 
 impl MoveCursorCall {
+    /// Computes the new position and proposes it to the user's slot.
     pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
         if env.ctx.mutant(Mutant::ClearUnreadRewindsCursor) && self.to == CursorMove::Clear {
             return Self { to: CursorMove::Unread(1), ..self }.on_read(env, call, response);

@@ -1,5 +1,8 @@
-//! One step of a deletion, at the leader of the channel's slot (semantics 6.9): rows say where the log stands, a page of it is read, and
-//! what is chosen of that is proposed. Ages are judged here, so by one clock; the other replicas are given seqs.
+//! Executes one step of a message deletion on the leader of the channel's slot (semantics 6.9).
+//!
+//! A typical step loads the channel's metadata, reads one page of its log, and proposes the deletion of the selected
+//! messages. The response contains the progress, which the caller sends back to run the next step. Only the leader
+//! evaluates message ages, so a single clock decides. The other replicas receive explicit seqs.
 
 use super::retention::{page_query, respond};
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome};
@@ -23,26 +26,34 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Debts become dead letters and these debts again: whichever moves meanwhile is met in one of the three.
+/// The tables to scan for undelivered messages, in scan order.
+///
+/// A hook task can become a dead letter during the scan, and a dead letter can become a task again. Scanning the dead
+/// letters twice finds a row that moves in either direction.
 const HOOK_TASK_TABLES: [u8; 3] = [table::DEAD_LETTER, table::HOOK_TASK, table::DEAD_LETTER];
 
 const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
     "this channel has 100,000 holes already: delete its oldest messages as one range, and repeat the call",
 );
 
-/// A step under way.
+/// The state of one deletion step.
 #[derive(Clone, Debug)]
 pub(super) struct DeleteMessagesCall {
     deletion: Deletion,
     slot: SlotId,
-    /// Of this replica, which may lag: what it calls committed is. `None`: not read yet.
+    /// The channel's head row on this replica, or `None` if it is not loaded yet. The row may lag, but everything that
+    /// it reports as committed is committed.
     head: Option<ChannelHead>,
+    /// The deletions that were committed before this step.
     existing: Deletions,
+    /// Whether any message of the channel has stored events.
     has_events: bool,
-    /// What goes, and its client_msg_nos, while it is read who else has these.
+    /// The messages to delete and their `client_msg_no` values. `Some` while the dedup rows are loaded to find other
+    /// messages with the same values.
     selected: Option<(Deletions, Vec<Text>)>,
 }
 
+/// Starts the step that `deletion.progress.stage` specifies.
 pub(super) fn start(env: &mut CallEnv<'_>, call: u64, slot: SlotId, deletion: Deletion) -> StepResult {
     let (channel, stage) = (deletion.channel.clone(), deletion.progress.stage.clone());
     let state = Box::new(DeleteMessagesCall {
@@ -81,7 +92,9 @@ fn into_page(result: Option<QueryResult>) -> Result<Page, Refusal> {
     result.ok_or(CORRUPT)?.into_page().map_err(Refusal::Store)
 }
 
-/// By the calendar and by steady time, so that a clock which jumps ahead deletes nothing.
+/// Returns `true` if the message is older than `age_ms`. An `age_ms` of 0 means no age limit.
+///
+/// Both wall-clock time and steady time must agree, so a forward jump of the clock does not delete messages.
 fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
     let is_older_steady = record.steady_ms().saturating_add(age_ms) < ctx.steady_ms();
     let is_older_steady = ctx.mutate(Mutant::AgeUsesWallClockOnly, is_older_steady, true);
@@ -93,7 +106,7 @@ impl DeleteMessagesCall {
         Ok(NextAction::Wait(CallState::DeleteMessages(self)))
     }
 
-    /// Ends this step.
+    /// Responds with the updated deletion, whose next step runs `stage`.
     pub fn finish_step(mut self, stage: DeletionStage) -> StepResult {
         self.deletion.progress.stage = stage;
         respond(RetentionResponse::Delete(self.deletion))
@@ -103,7 +116,10 @@ impl DeleteMessagesCall {
         matches!(self.deletion.selection, Selection::Rule(_))
     }
 
-    /// A rule promises nobody a moment from which on its messages are gone.
+    /// Returns the stage that follows the scan.
+    ///
+    /// Retention rules and dry runs skip the fence, because they do not guarantee a time after which messages are
+    /// unreadable.
     const fn final_stage(&self) -> DeletionStage {
         if self.is_by_rule() || self.deletion.dry_run { DeletionStage::Done } else { DeletionStage::Fence }
     }
@@ -113,6 +129,8 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
+    /// Handles one of the step's loads. In order, these are the channel's metadata, the existing deletions with the
+    /// stage's query, and the dedup rows of the selected messages.
     pub fn on_rows(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -166,7 +184,7 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
-    /// What this stage needs beside the deletions.
+    /// Returns the query that the current stage needs in addition to the existing deletions, if any.
     fn stage_query(&self, env: &CallEnv<'_>, head: &ChannelHead) -> Option<Query> {
         match (&self.deletion.progress.stage, &self.deletion.selection) {
             (DeletionStage::Start, Selection::Sender(uid)) => {
@@ -181,6 +199,7 @@ impl DeleteMessagesCall {
         }
     }
 
+    /// Runs the current stage once its rows are loaded. `stage_result` is the result of [`Self::stage_query`].
     fn run_stage(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -192,7 +211,8 @@ impl DeleteMessagesCall {
         let kind = match (progress.stage.clone(), self.deletion.selection.clone()) {
             (DeletionStage::Start, Selection::Rule(_)) => {
                 progress.to = head.distributed;
-                // Expired messages take no place of others, and only reading tells which they are.
+                // Expired messages do not count toward the rule's count limit, and only reading the log can identify
+                // them.
                 let needs_count = progress.rule.count > 0 && head.expiring_to > self.existing.non_expiring_to;
                 progress.cutoff_seq = if progress.rule.count > 0 && !needs_count {
                     self.existing.seqs.cutoff_keeping(progress.rule.count, head.hw)
@@ -211,7 +231,8 @@ impl DeleteMessagesCall {
                     DeletionStage::Scan
                 });
             }
-            // Nothing is proposed before the end is fixed: a step that is repeated or comes late must not meet newer messages.
+            // The first step only fixes the end of the range and proposes nothing. A retried or delayed step therefore
+            // cannot delete newer messages.
             (DeletionStage::Start, selection) => {
                 (progress.from, progress.to) = match selection {
                     Selection::Range { from, to } => (from, to),
@@ -233,7 +254,8 @@ impl DeleteMessagesCall {
             (_, Selection::Explicit { seqs, ids, client_msg_nos }) => ReadKind::Find { seqs, ids, client_msg_nos },
             _ => {
                 if progress.retained {
-                    // Expired messages are hidden anyway, and leave room for holes that somebody asks for.
+                    // Only expired messages remain to be deleted, and reads hide them anyway. Skip them if half of the
+                    // deleted ranges are in use, to leave capacity for explicit deletions.
                     let has_capacity = self.existing.seqs.runs().len() < limits::DELETED_RANGES_MAX / 2;
                     progress.from = progress.from.max(self.existing.non_expiring_to + 1);
                     progress.to = progress.to.min(if has_capacity { head.expiring_to } else { 0 });
@@ -253,7 +275,10 @@ impl DeleteMessagesCall {
         self.read(env, call, kind)
     }
 
-    /// Debts are recorded before `distributed` moves, and that was read before these.
+    /// Lowers the end of the deletion range below any undelivered message in this page of hook tasks or dead letters.
+    ///
+    /// No task is missed: tasks are committed before `distributed` advances, and `distributed` was read before this
+    /// page.
     fn on_hook_tasks(mut self, ctx: &Ctx, table: usize, (rows, more): Page) -> StepResult {
         let (deletion, is_dead_letter) = (&mut self.deletion, HOOK_TASK_TABLES[table] == table::DEAD_LETTER);
         for (_, row) in &rows {
@@ -283,6 +308,7 @@ impl DeleteMessagesCall {
         }
     }
 
+    /// Handles the result of the current stage's channel read.
     pub fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
         response.result.clone()?;
         let progress = &mut self.deletion.progress;
@@ -311,6 +337,7 @@ impl DeleteMessagesCall {
         }
     }
 
+    /// Selects the messages to delete from one page of the log.
     fn on_messages(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
         let (progress_before, mut deletions) =
             (self.deletion.progress.clone(), Deletions::empty(&self.deletion.channel));
@@ -328,7 +355,7 @@ impl DeleteMessagesCall {
             deletion.count.saturating_add(deletions.seqs.runs().iter().map(|range| range.end - range.start).sum());
         deletion.progress.from =
             response.records.last().map_or(progress_before.from, |record| record.seq).saturating_add(1);
-        // Named messages are sought until none is found: one answer may not hold them all.
+        // One read may not return all explicitly listed messages, so the search repeats until it finds none.
         if matches!(deletion.selection, Selection::Explicit { .. }) && (selected.is_empty() || deletion.dry_run) {
             return self.finish_step(final_stage);
         }
@@ -363,7 +390,10 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
-    /// Events go with the first message of their number: any member can send another one under it, and let that expire.
+    /// Returns `true` if the first remaining message with a given `client_msg_no` is being deleted, or if none remains.
+    ///
+    /// Events belong to that first message. Otherwise any member could delete them by sending another message with the
+    /// same `client_msg_no` and letting it expire.
     fn should_delete_events(&self, deletions: &Deletions, (dedup_rows, _): &Page) -> Result<bool, Refusal> {
         let rows: Result<Vec<_>, _> = dedup_rows.iter().map(|(_, row)| DedupRow::decode(row)).collect();
         let first_seq = rows
@@ -388,7 +418,10 @@ impl DeleteMessagesCall {
         self.wait()
     }
 
-    /// Asked of the messages in their order.
+    /// Returns `true` if the selection includes `record`. Must be called in ascending seq order.
+    ///
+    /// With a retention rule, also advances `non_expiring_to` until it reaches a retained message that has an expiry
+    /// time.
     fn should_delete(&mut self, ctx: &Ctx, record: &Record, non_expiring_to: &mut u64) -> bool {
         let progress = &mut self.deletion.progress;
         match &self.deletion.selection {

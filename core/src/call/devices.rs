@@ -1,4 +1,5 @@
-//! Tokens, devices, and who is online (http-api 8.1 to 8.3, semantics 3.3).
+//! API calls that set device tokens, sign out devices, close connections and query online status (http-api 8.1 to 8.3,
+//! semantics 3.3).
 
 use super::{CallEnv, CallState, NextAction, StepResult};
 use crate::api::{ApiResponse, OnlineDevice};
@@ -19,6 +20,7 @@ use wukong_proto::Text;
 const TOKEN_REPLACED_REASON: &str = "the token of this device was replaced";
 const SIGNED_OUT_REASON: &str = "this device was signed out";
 
+/// The state of a token update while its command is being committed.
 #[derive(Clone, Debug)]
 pub(super) struct SetTokenCall {
     uid: Text,
@@ -26,7 +28,8 @@ pub(super) struct SetTokenCall {
     device_level: u8,
 }
 
-/// Proposed at once, so that tokens given one after the other are stored in this order.
+/// Sets the token of a device. The command is proposed without a prior load, so that consecutive updates are stored in
+/// request order.
 pub(super) fn set_token(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -47,7 +50,8 @@ pub(super) fn set_token(
 }
 
 impl SetTokenCall {
-    /// A master's token puts out who used the one before.
+    /// Continues after the token is stored. A new token for a master device (level 1) kicks the existing connections
+    /// with that device flag.
     pub fn on_stored(self, env: &mut CallEnv<'_>, call: u64) -> NextAction {
         if self.device_level == 1 {
             let kick = Kick {
@@ -62,12 +66,14 @@ impl SetTokenCall {
     }
 }
 
+/// The state of a device sign-out while the tokens are being cleared.
 #[derive(Clone, Debug)]
 pub(super) struct QuitDevicesCall {
     uid: Text,
     flags: Vec<u8>,
 }
 
+/// Signs out the user's devices with the given device flags: clears their tokens, then kicks their connections.
 pub(super) fn quit(env: &mut CallEnv<'_>, call: u64, uid: Text, mut flags: Vec<u8>) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     flags.sort_unstable();
@@ -88,7 +94,9 @@ impl QuitDevicesCall {
     }
 }
 
-/// One connection goes: its owner is told. One of an earlier process of its node is gone already.
+/// Notifies the owner shard of a connection to close it. With `kick`, the client first receives a DISCONNECT.
+///
+/// A connection that belonged to an earlier process of its node is already closed.
 pub(super) fn close_conn(env: &mut CallEnv<'_>, conn: ConnRef, kick: bool) -> StepResult {
     let (disconnect, close_after) =
         if kick { (Some(SIGNED_OUT_REASON), env.ctx.config.timeouts.kick_close) } else { (None, Duration::ZERO) };
@@ -105,12 +113,15 @@ pub(super) fn close_conn(env: &mut CallEnv<'_>, conn: ConnRef, kick: bool) -> St
     Ok(NextAction::Respond(ApiResponse::Done))
 }
 
+/// The state of an online status query while the slot leaders respond.
 #[derive(Clone, Debug)]
 pub(super) struct OnlineStatusCall {
+    /// The number of slots that have not responded yet.
     pending_slots: usize,
     devices: Vec<OnlineDevice>,
 }
 
+/// Requests the online devices of `uids` from the leaders of their slots.
 pub(super) fn query_online(env: &mut CallEnv<'_>, call: u64, uids: Vec<Text>) -> StepResult {
     if uids.len() > limits::ONLINE_UIDS_MAX {
         return Err(Refusal::invalid("at most 10000 uids may be asked for at once"));

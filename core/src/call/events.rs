@@ -1,5 +1,8 @@
-//! Events of messages (http-api 5). Their home is the slot of the channel as the producer names it, where the session of the message
-//! says what they leave out; the authority of the channel deals with them.
+//! API calls that append and read message events, such as streamed text (http-api 5).
+//!
+//! An append runs on the leader of the slot that the request's `channel_id` hashes to. That slot stores the message's
+//! [`StreamSession`], which supplies the fields that the request omits. The event is then forwarded to the channel
+//! authority.
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_rows, invalid_channel};
 use crate::api::{ApiResponse, EventRequest, EventSync, SendRequest, SendResult};
@@ -17,11 +20,15 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Recent calls that send a message with an audience, by its channel and number. Its readers have it before its session is stored.
+/// Recent calls that send a message with an audience, as `(channel, client_msg_no, call)`.
+///
+/// Recipients get such a message before its session is stored. An event that arrives in between must be rejected,
+/// because its audience is not known yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AudienceSends(BTreeSet<(ChannelKey, Text, u64)>);
 
 impl AudienceSends {
+    /// Returns the channel and `client_msg_no` of the message, or `None` if it has no audience.
     pub fn message_key(send: &SendRequest) -> Option<(ChannelKey, Text)> {
         let has_audience = !send.channel_id.is_empty() && !send.subscribers.is_empty();
         has_audience.then(|| {
@@ -33,7 +40,8 @@ impl AudienceSends {
         self.0.extend(message.map(|(channel, client_msg_no)| (channel, client_msg_no, call)));
     }
 
-    /// Those whose message this event may be of. A number that the server makes is not known here.
+    /// Returns the calls that may be sending the message of `event`. Messages with a server-generated `client_msg_no`
+    /// are not found.
     pub fn calls_for(&self, event: &EventRequest) -> impl Iterator<Item = u64> {
         let key =
             |call: u64| (client_channel_key(&event.channel_id, event.channel_type), event.client_msg_no.clone(), call);
@@ -45,9 +53,11 @@ impl AudienceSends {
     }
 }
 
+/// Starts to append an event. `is_send_pending` is `true` if a call that sends the event's message to an audience is
+/// still in flight.
 pub(super) fn append(env: &mut CallEnv<'_>, call: u64, event: Box<EventRequest>, is_send_pending: bool) -> StepResult {
     event.check()?;
-    // Only the session knows whether the message has an audience.
+    // The session can be skipped only if no field is missing and the message cannot have an audience.
     if !event.from_uid.is_empty() && event.message_id != 0 && !kind::supports_audience(event.channel_type) {
         return route(env, call, *event, StreamSession::default());
     }
@@ -60,12 +70,12 @@ pub(super) fn append(env: &mut CallEnv<'_>, call: u64, event: Box<EventRequest>,
     Ok(NextAction::Wait(CallState::AppendEvent(event, is_send_pending)))
 }
 
-/// A channel as its sender names it.
+/// Returns the channel key as the sender wrote it, without conversion to stored form.
 fn client_channel_key(id: &Text, kind: u8) -> ChannelKey {
     ChannelKey { id: id.clone(), kind }
 }
 
-/// The session was read: it fills in what the producer left out.
+/// Fills in the event's missing sender and message id from the loaded session, then forwards the event.
 pub(super) fn on_session(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -74,7 +84,7 @@ pub(super) fn on_session(
     results: Option<Vec<QueryResult>>,
 ) -> StepResult {
     let row = into_rows(results)?.pop().flatten();
-    // Without its session it would go to everybody.
+    // Without the session, the event would reach users outside the message's audience.
     if is_send_pending && row.is_none() {
         return Err(Refusal::Busy);
     }
@@ -97,6 +107,7 @@ pub(super) fn on_session(
     route(env, call, event, audience_session)
 }
 
+/// Applies the default sender and timestamp, and sends the event to the channel authority.
 fn route(env: &mut CallEnv<'_>, call: u64, mut event: EventRequest, audience_session: StreamSession) -> StepResult {
     if event.from_uid.is_empty() {
         event.from_uid = Text::from_static(channel::SYSTEM_UID);
@@ -119,6 +130,7 @@ fn route(env: &mut CallEnv<'_>, call: u64, mut event: EventRequest, audience_ses
     Ok(NextAction::Wait(CallState::AwaitResult))
 }
 
+/// Starts a call that returns the stored event lanes of one message.
 pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: Box<EventSync>) -> StepResult {
     query.check()?;
     let channel = channel::stored_key_for_read(&query.from_uid, &query.channel_id, query.channel_type)
@@ -132,7 +144,8 @@ pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: Box<EventSync>
     Ok(NextAction::Wait(CallState::EventSync(query)))
 }
 
-/// The lanes as they are stored, those that nobody may see left out before anything is counted (semantics 7.5.1).
+/// Responds with the stored lanes that match the query. Hidden lanes are removed before the limit is applied (semantics
+/// 7.5.1).
 pub(super) fn on_lanes(query: &EventSync, results: Option<Vec<QueryResult>>) -> StepResult {
     let row = into_rows(results)?.pop().flatten();
     let events = row.map(|r| MessageEvents::decode(&r)).transpose().map_err(|_| CORRUPT)?;
@@ -152,7 +165,8 @@ pub(super) fn on_lanes(query: &EventSync, results: Option<Vec<QueryResult>>) -> 
     Ok(NextAction::Respond(ApiResponse::Events(lanes, more)))
 }
 
-/// A message that events may follow is stored: who sent it is remembered before they are told.
+/// Proposes the session of a stored message that may receive events. The sender gets its response only after the
+/// session is committed.
 pub(super) fn register_stream(
     env: &mut CallEnv<'_>,
     call: u64,

@@ -1,4 +1,5 @@
-//! What operators ask about hooks (docs/guide/hooks.md).
+//! Operator API calls for hooks: query their state, list, show, retry or drop dead letters, and replay a channel
+//! (docs/guide/hooks.md).
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_rows};
 use crate::api::ApiResponse;
@@ -23,17 +24,22 @@ use wukong_proto::Text;
 const NO_SUCH_DEAD_LETTER: Refusal =
     Refusal::invalid("there is no such dead letter: `wukongim hooks list` shows those that there are");
 
-/// What such a call waits for.
+/// The operation that a hook administration call is waiting for.
 #[derive(Clone, Debug)]
 pub(super) enum HookAdminStage {
+    /// Loading a page of dead letters.
     ListDeadLetters,
+    /// Loading a page of the slot's channels.
     ListChannels,
+    /// Loading a dead letter to show it.
     ShowDeadLetter,
+    /// Loading a dead letter to retry it.
     RetryDeadLetter(DeadLetterId),
-    /// The messages of a letter.
+    /// Reading the messages that a dead letter refers to.
     ReadMessages(DeadLetter),
-    /// Where the log ends that is owed once more.
+    /// Reading the last seq of a channel whose log is to be replayed to the feed.
     ReadLogEnd(Feed, ChannelKey),
+    /// Waiting for the proposed command to be applied.
     AwaitApplied,
 }
 
@@ -52,6 +58,7 @@ fn check_leader(env: &CallEnv<'_>, slot: SlotId) -> Result<(), Refusal> {
     if env.slots.leads(slot) { Ok(()) } else { Err(Refusal::Busy) }
 }
 
+/// Returns the change that removes a dead letter. With `retry`, its items are enqueued again.
 const fn removal_change(id: DeadLetterId, retry: bool) -> HookChange {
     HookChange::RemoveDeadLetter { index: id.index, part: id.part, retry }
 }
@@ -136,7 +143,8 @@ impl HookAdminStage {
             let dead_letter = DeadLetter::decode(&into_rows(results)?.pop().flatten().ok_or(NO_SUCH_DEAD_LETTER)?)
                 .map_err(|_| CORRUPT)?;
             match (self, dead_letter.task.feed.kind) {
-                // An old line that came last would leave its user online for ever.
+                // `ReplayStatus` drops outdated status lines. An old "online" line that is delivered last would make
+                // the user appear online permanently.
                 (Self::RetryDeadLetter(id), FeedKind::Status) => {
                     return propose(
                         env,

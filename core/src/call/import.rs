@@ -1,5 +1,7 @@
-//! Messages of another server, which keep their seqs, ids and times (http-api 21.6). Each goes to its channel as a SEND of the system that
-//! names its seq, and is appended there or nowhere. So a call that is repeated, or comes late, stores nothing twice.
+//! Imports messages from another server, preserving their seqs, ids and timestamps (http-api 21.6).
+//!
+//! Each message is forwarded to its channel as a system SEND that specifies its seq. The channel appends it at exactly
+//! that seq or not at all, so a retried or delayed call never stores a duplicate.
 
 use super::send::{Ack, build_event};
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
@@ -16,6 +18,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
+/// Validates `messages`, which must have consecutive seqs, and forwards them to the channel authority.
 pub(super) fn start(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -44,8 +47,9 @@ pub(super) fn start(
     Ok(NextAction::Wait(CallState::Import { pending_acks: count }))
 }
 
+/// Returns the reason why `record` cannot be imported, or `None` if it is valid.
 fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
-    // An id of the future would be given once more, and its chat would stay the newest of all.
+    // An id with a future timestamp could be allocated again, and its conversation would stay at the top of the list.
     let latest_ms = ctx.now.wall.0.max(ID_EPOCH_MS) + limits::IMPORT_CLOCK_SKEW_MAX_MS;
     if record.order_key().0 > latest_ms {
         return Some("its timestamp, or the time in its message_id, is in the future: set the clocks of both servers");
@@ -61,7 +65,10 @@ fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
         .then_some("payload must be at most 700 KiB, from_uid 120 bytes, client_msg_no and topic 255 bytes")
 }
 
-/// All have one sender on their way, since only the SENDs of one sender keep their order.
+/// Converts an imported message to a SEND.
+///
+/// All of these SENDs use the system uid as sender, because order is preserved only per sender. The real sender is
+/// carried in [`ImportSource`].
 fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record: Record) -> Result<SendEvent, Refusal> {
     let Record { seq, timestamp_ms, flags, setting, expire, client_msg_no, topic, payload, .. } = record;
     let (channel_id, channel_type) = (channel.id.clone(), channel.kind);
@@ -78,6 +85,7 @@ fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record:
     })
 }
 
+/// Handles the ack of one imported message. `pending_acks` includes this ack.
 pub(super) fn on_ack(pending_acks: usize, ack: Ack) -> StepResult {
     match ack.reason {
         ReasonCode::SUCCESS if pending_acks > 1 => {
@@ -87,7 +95,7 @@ pub(super) fn on_ack(pending_acks: usize, ack: Ack) -> StepResult {
         ReasonCode::IDEMPOTENCY_CONFLICT => Err(Refusal::invalid(
             "a message_seq is not the next one of the channel: ask /channel/max_message_seq, and go on behind that",
         )),
-        // Those before it may be stored.
+        // Earlier messages may already be stored. `Timeout` tells the caller that the outcome is unknown.
         _ => Err(Refusal::Timeout),
     }
 }

@@ -1,4 +1,5 @@
-//! Records and lists of channels, and system accounts (http-api 6, 8.4, semantics 6.8).
+//! API calls that read and change channel records, member lists, deny lists, allow lists and system accounts (http-api
+//! 6, 8.4, semantics 6.8).
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_pages, into_rows, send};
 use crate::api::{ApiResponse, ListChange, ListEntry, SendRequest};
@@ -17,7 +18,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Whether a record may be kept under this name. The pair of a person channel may have one (http-api 6).
+/// Checks that `channel` is a valid key for a channel record. The id of a person channel's user pair is valid too
+/// (http-api 6).
 fn check_channel(channel: &ChannelKey) -> Result<(), Refusal> {
     let id = &channel.id;
     if id.trim().is_empty() || id.len() > limits::CHANNEL_ID_MAX {
@@ -44,7 +46,7 @@ pub(super) fn set_record(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, 
     }))
 }
 
-/// A ban is stored. It is answered when the person's connections are out for good.
+/// Kicks the user's connections after the ban is committed. The call responds only when they can no longer be used.
 pub(super) fn on_banned(env: &mut CallEnv<'_>, call: u64, user: ChannelKey) -> NextAction {
     env.users.kick_for_call(env.ctx, env.slots, call, user.id.clone(), Kick::BAN);
     NextAction::Wait(record_changed_state(user))
@@ -58,7 +60,9 @@ pub(super) fn disband(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey) -> 
     Ok(NextAction::Wait(record_changed_state(channel)))
 }
 
-/// A record may be remembered elsewhere, and has to be forgotten like a list.
+/// Returns the state of a call that waits for a change of the channel's record.
+///
+/// Other shards may cache the record, so the call reuses the final steps of a list change to invalidate it.
 fn record_changed_state(channel: ChannelKey) -> CallState {
     let state = ChangeListCall {
         is_last_command: true,
@@ -67,25 +71,31 @@ fn record_changed_state(channel: ChannelKey) -> CallState {
     CallState::ChangeList(Box::new(state))
 }
 
-/// A change of a list on its way: where the channel ends, then its record, then command after command.
+/// The state of a list change.
+///
+/// The call reads the channel's last seqs if needed, loads the channel record, and then proposes one command per batch
+/// of uids.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeListCall {
     channel: ChannelKey,
     list: ListKind,
     change: ListChange,
-    /// Uids that commands under way and before have dealt with.
+    /// The number of uids covered by the commands proposed so far.
     uid_offset: usize,
+    /// The change to apply to the membership rows of the affected users.
     membership_change: MembershipChange,
-    /// Reads of the channel's ends that are missing.
+    /// The number of outstanding reads of the last seqs of the channel and its command channel.
     pending_reads: u8,
-    /// The generation that the next command is about; of a list that is staged, since its first command.
+    /// The list generation that the next command edits. When the list is replaced, this is the generation of the staged
+    /// list, which the first command assigns.
     generation: u64,
+    /// The generation of the member list when the record was loaded.
     members_generation: u64,
-    /// The last command is under way.
+    /// Whether the last command has been proposed.
     is_last_command: bool,
-    /// Commands that owe membership rows.
+    /// The log indexes of the applied commands, whose outbox entries the call waits for.
     outbox_indexes: Vec<u64>,
-    /// What is sent to the list once it is there.
+    /// The message to send to the members of a temporary channel once its list is stored.
     then_send: Option<Box<SendRequest>>,
 }
 
@@ -103,7 +113,7 @@ pub(super) fn change_list(
     ChangeListCall::new(channel, list, normalize_change(change)?).start(env, call)
 }
 
-/// Each uid once, and none that cannot be one.
+/// Sorts and deduplicates the uids, removes blank ones, and checks the limits.
 fn normalize_change(mut change: ListChange) -> Result<ListChange, Refusal> {
     let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = &mut change;
     uids.retain(|u| !u.trim().is_empty());
@@ -144,7 +154,7 @@ impl ChangeListCall {
         }
     }
 
-    /// The members of a temporary channel, and then what is sent to them.
+    /// Creates a call that sets the members of a temporary channel and then sends a message to them.
     pub fn with_send(channel: ChannelKey, uids: Vec<Text>, send: SendRequest) -> Result<Self, Refusal> {
         let then_send = Some(Box::new(send));
         Ok(Self { then_send, ..Self::new(channel, ListKind::Members, normalize_change(ListChange::Set(uids))?) })
@@ -159,7 +169,10 @@ impl ChangeListCall {
         env.slot_of(&self.channel.id)
     }
 
-    /// New rows begin read up to the channel's end (6.2.2): it is asked for first.
+    /// Starts the list change.
+    ///
+    /// New memberships start with all existing messages marked as read (semantics 6.2.2), so the channel's last seqs
+    /// are read first.
     pub fn start(mut self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if !env.slots.leads(self.slot(env)) {
             return Err(Refusal::Busy);
@@ -177,6 +190,7 @@ impl ChangeListCall {
         Ok(NextAction::Wait(CallState::ChangeList(Box::new(self))))
     }
 
+    /// Stores the last seq of the channel (`part` 0) or of its command channel (`part` 1).
     pub fn on_read(
         mut self: Box<Self>,
         env: &mut CallEnv<'_>,
@@ -198,7 +212,7 @@ impl ChangeListCall {
         }
     }
 
-    /// Reads the record, which names the lists in force.
+    /// Loads the channel record, which holds the current generation of each list.
     fn load_record(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let key = keys::record(self.slot(env), &self.channel);
         env.load(call, [Query::Get { family: Family::Meta, key }]);
@@ -216,7 +230,8 @@ impl ChangeListCall {
         let has_same_members =
             self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
         if has_same_members {
-            // The name of the channel is the hash of its members: they are there since an earlier command.
+            // The id of a temporary channel is the hash of its members, so an earlier call has already stored this
+            // list.
             self.is_last_command = true;
             return self.finish_after_outbox(env, call);
         }
@@ -227,7 +242,7 @@ impl ChangeListCall {
         self.propose_next_edit(env, call)
     }
 
-    /// The next command.
+    /// Proposes the command for the next batch of uids.
     fn propose_next_edit(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let from = self.uid_offset;
         let to = self.uids().len().min(from + env.ctx.config.page_sizes.command_uids as usize);
@@ -261,7 +276,7 @@ impl ChangeListCall {
             self.uid_offset += 1;
         }
         let result = env.propose(call, self.slot(env), Command::Lists(ListCommand::Edit(edit)));
-        // Half way, any other refusal would say that nothing was done.
+        // After the first batch, report an unknown outcome. Any other refusal would imply that nothing changed.
         result.map_err(|refusal| if from > 0 { Refusal::Timeout } else { refusal })?;
         Ok(NextAction::Wait(CallState::ChangeList(self)))
     }
@@ -269,7 +284,7 @@ impl ChangeListCall {
     pub fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         match outcome {
             Outcome::Stale if !matches!(self.change, ListChange::Set(_)) => {
-                // The list began anew under our hands: look again, and repeat what did not happen.
+                // The list was replaced concurrently. Reload the record and retry the last batch.
                 let page_size = env.ctx.config.page_sizes.command_uids as usize;
                 self.uid_offset = self.uid_offset.saturating_sub(1) / page_size * page_size;
                 self.is_last_command = false;
@@ -288,7 +303,9 @@ impl ChangeListCall {
         self.finish_after_outbox(env, call)
     }
 
-    /// Everything is committed. Rows in other slots, and what other shards remember, come before the answer.
+    /// Finishes the call after all commands are committed.
+    ///
+    /// Waits for the membership rows in other slots, then invalidates the caches of other shards or sends `then_send`.
     pub fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let slot = self.slot(env);
         while let Some(index) = self.outbox_indexes.pop() {
@@ -306,14 +323,16 @@ impl ChangeListCall {
     }
 }
 
-/// A page of a list that is read: the record first, which names the list in force, then its rows.
+/// The state of a call that reads one page of a list. It loads the channel record to find the current generation, and
+/// then the rows of that generation.
 #[derive(Clone, Debug)]
 pub(super) struct ReadListCall {
     channel: ChannelKey,
     list: ListKind,
+    /// The uid after which the page starts. Empty for the first page.
     after: Text,
     limit: u32,
-    /// The list whose rows are on their way.
+    /// The generation whose rows are being loaded, or `None` until the record is loaded.
     generation: Option<u64>,
 }
 
@@ -341,8 +360,8 @@ impl ReadListCall {
             let entries = rows.into_iter().map(parse_entry).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?;
             return Ok(NextAction::Respond(ApiResponse::List { entries, more }));
         }
-        // The rows of a list that another one took the place of may be swept by the time they are read: the record is read with
-        // them, in one snapshot, and says whether they are those of the list in force.
+        // The list may be replaced and its rows purged before they are loaded. Load the record again in the same
+        // snapshot, to verify that the rows belong to the current generation.
         self.generation = Some(generation);
         let slot = env.slot_of(&self.channel.id);
         let (from, to) = keys::list_range(slot, &self.channel, self.list, generation, &self.after);
@@ -377,6 +396,8 @@ pub(super) fn on_channel(results: Option<Vec<QueryResult>>) -> StepResult {
     Ok(NextAction::Respond(ApiResponse::Channel(record.map_err(|_| CORRUPT)?.map(Box::new))))
 }
 
+/// Adds `uids` to the system accounts if `add` is `true`, and removes them otherwise. The accounts are stored in slot
+/// 0.
 pub(super) fn change_system_uids(env: &mut CallEnv<'_>, call: u64, mut uids: Vec<Text>, add: bool) -> StepResult {
     uids.retain(|u| !u.trim().is_empty());
     uids.sort_unstable();

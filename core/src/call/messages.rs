@@ -1,4 +1,4 @@
-//! Reads of a channel's messages (http-api 4.5 to 4.10).
+//! API calls that read a channel's messages: by seq range, by lookup key, or only the last one (http-api 4.5 to 4.10).
 
 use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
 use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync};
@@ -9,14 +9,18 @@ use crate::mutants::Mutant;
 use crate::shard_msg::{ReadKind, ReadResponse};
 use wukong_proto::Text;
 
-/// What the answer is made of.
+/// The kind of read, which determines the `start`, `end` and `more` fields of the response.
 #[derive(Clone, Debug)]
 enum ResponseKind {
+    /// A range of seqs.
     Window(MessageSync),
+    /// A lookup by seq, message id or `client_msg_no`.
     Find,
+    /// The last message.
     Last,
 }
 
+/// The state of a message read while the channel authority executes it.
 #[derive(Clone, Debug)]
 pub(super) struct ReadMessagesCall {
     channel: ChannelKey,
@@ -24,7 +28,7 @@ pub(super) struct ReadMessagesCall {
 }
 
 pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: MessageSync) -> StepResult {
-    // A back end may read what the system wrote to somebody.
+    // The system uid is allowed here, so that a backend can read the system's messages to a user.
     if *query.login_uid != *channel::SYSTEM_UID {
         channel::check_uid(&query.login_uid).map_err(Refusal::invalid)?;
     }
@@ -103,10 +107,11 @@ impl ReadMessagesCall {
     }
 }
 
+/// Returns `true` if the requested range may contain more messages than were returned.
 fn has_more(query: &MessageSync, response: &ReadResponse) -> bool {
     let (first, last) = response.scanned;
     let bound = if query.pull_up { last + 1 } else { first.saturating_sub(1) };
-    // The window ended at the bound that the caller gave: there is nothing more inside it.
+    // The scan reached the end that the caller specified, so the range has no more messages.
     let reached_end = query.end != 0 && bound == query.end;
     let reached_start = !query.pull_up && bound <= response.deleted_to;
     response.full && !reached_end && !reached_start

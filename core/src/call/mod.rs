@@ -1,4 +1,7 @@
-//! API calls at their home shard: from request to answer, with a deadline (decisions A2). One file per kind of call.
+//! Executes API calls on the shard that leads the call's slot (decisions A2).
+//!
+//! Each call is a small state machine with a deadline. [`Calls`] stores the pending calls and resumes one when its
+//! load, channel read or proposal completes. Each submodule implements one group of calls.
 
 mod commands;
 mod conversations;
@@ -45,46 +48,67 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
-/// What a call is about to do, or waits for.
+/// The state of a pending call, which identifies the operation that it is waiting for.
 #[derive(Clone, Debug)]
 enum CallState {
+    /// Committing a device token.
     SetToken(devices::SetTokenCall),
+    /// Clearing the tokens of devices that are signed out.
     QuitDevices(devices::QuitDevicesCall),
-    /// The record of a person that bans them.
+    /// Committing the record that bans this user.
     Ban(ChannelKey),
+    /// Collecting online devices from slot leaders.
     OnlineStatus(devices::OnlineStatusCall),
-    /// The command under way is all there is.
+    /// Waiting for a final operation, whose result becomes the response.
     AwaitResult,
+    /// Waiting for the channel authority to delete a channel of this slot.
     DeleteChannel(SlotId),
-    /// Rows of a list that are read.
+    /// Loading a page of a list.
     ReadList(lists::ReadListCall),
+    /// Loading a channel record.
     ReadChannel,
+    /// Changing a list or a channel record.
     ChangeList(Box<lists::ChangeListCall>),
-    /// A change of what others remember, until they have forgotten.
+    /// Waiting for all shards to invalidate their cached copies of changed data.
     Invalidate,
+    /// Committing a change of the system accounts, and then reloading them.
     ChangeSystemUids,
-    /// The system accounts, which a new leader still has to read.
+    /// Waiting for a new leader to load the system accounts.
     ReadSystemUids,
-    /// A message that is judged by its sender's rights, while their record is read.
+    /// Loading the sender's record for a message that requires permission checks.
     CheckSender(Box<SendRequest>),
+    /// Waiting for the ack of a message.
     Send(send::SendCall),
+    /// Waiting for the acks of a batch of messages.
     SendBatch(send::SendBatchCall),
+    /// Waiting for the acks of imported messages.
     Import {
         pending_acks: usize,
     },
+    /// Reading messages from a channel.
     ReadMessages(messages::ReadMessagesCall),
+    /// Building a list of conversations or channels.
     ConversationSync(Box<conversations::ConversationSyncCall>),
+    /// Reading a channel's last seq in order to move a read cursor.
     MoveCursor(cursor::MoveCursorCall),
+    /// Collecting a user's unacknowledged command messages.
     CommandSync(Box<commands::CommandSyncCall>),
+    /// Loading the positions that this user's last command sync returned.
     CommandAck(Text),
+    /// Loading the channels that a user may search.
     ReadableChannels(readable::ReadableChannelsCall),
-    /// An event whose session is being read, and whether a message with an audience was being sent under its number.
+    /// Loading the session of an event. The flag is `true` if the event's message was still being sent to an audience
+    /// when the call started.
     AppendEvent(Box<EventRequest>, bool),
+    /// Loading the event lanes of a message.
     EventSync(Box<EventSync>),
-    /// A message that is stored, while its session is.
+    /// Committing the session of a message that is already stored.
     RegisterStream(SendResult),
+    /// Executing an operator request for hooks.
     HookAdmin(Box<hooks::HookAdminStage>),
+    /// Executing a retention request other than a message deletion.
     Retention(retention::RetentionStage),
+    /// Executing one step of a message deletion.
     DeleteMessages(Box<deletion::DeleteMessagesCall>),
 }
 
@@ -94,7 +118,7 @@ struct PendingCall {
     state: CallState,
 }
 
-/// The machines beside, which calls use.
+/// The parts of the shard that a call uses while it runs a step.
 pub struct CallEnv<'a> {
     pub ctx: &'a mut Ctx,
     pub slots: &'a mut Slots,
@@ -105,14 +129,17 @@ pub struct CallEnv<'a> {
     pub grants: &'a mut LeaseGrants,
     pub feeds: &'a Feeds,
     pub interceptors: &'a Interceptors,
-    /// Logs that have rows of deleted messages.
+    /// The number of channel logs on this shard whose deleted messages have not been pruned yet.
     pub unpruned_logs: usize,
 }
 
-/// Calls in flight at this shard.
+/// The API calls in flight on this shard.
 #[derive(Clone, Debug)]
 pub struct Calls {
+    /// The pending calls by call number. Numbers increase in arrival order.
     pending: BTreeMap<u64, PendingCall>,
+    /// The deadline and number of each call, earliest first. Entries of finished calls are removed when the timer
+    /// fires.
     deadlines: VecDeque<(Instant, u64)>,
     audience_sends: events::AudienceSends,
     newest_syncs: commands::NewestSyncs,
@@ -127,15 +154,15 @@ impl Default for Calls {
     }
 }
 
-/// How a step of a call ended.
+/// The result of one step of a call. An error ends the call with that refusal.
 type StepResult = Result<NextAction, Refusal>;
 
-/// What comes after a step.
+/// The action to take after a successful step.
 #[derive(Debug)]
 enum NextAction {
-    /// The call is answered.
+    /// Ends the call with this response.
     Respond(ApiResponse),
-    /// It goes on with this.
+    /// Keeps the call pending in this state.
     Wait(CallState),
 }
 
@@ -151,12 +178,12 @@ fn invalid_channel() -> Refusal {
     Refusal::invalid("channel_id or channel_type is not that of a channel")
 }
 
-/// The rows of a load of keys, if the store could read them all.
+/// Returns the rows of a load of `Get` queries, or a store error if any query failed.
 fn into_rows(results: Option<Vec<QueryResult>>) -> Result<Vec<Option<Bytes>>, Refusal> {
     QueryResult::rows(results).map_err(Refusal::Store)
 }
 
-/// The pages of a load, if the store could read them all.
+/// Returns the pages of a load of `Range` queries, or a store error if any query failed.
 fn into_pages(results: Option<Vec<QueryResult>>) -> Result<Vec<Page>, Refusal> {
     let pages =
         results.ok_or(StoreFault::Io).and_then(|results| results.into_iter().map(QueryResult::into_page).collect());
@@ -170,7 +197,9 @@ impl CallEnv<'_> {
         self.ctx.leader_for_key(key).slot
     }
 
-    /// The slot takes the command, and the call learns its outcome.
+    /// Proposes `command` to `slot`. The outcome is passed to [`Calls::on_applied`].
+    ///
+    /// Fails with `RATE_LIMIT` if the write queue is full, and with `Busy` if the slot does not accept the proposal.
     fn propose(&mut self, call: u64, slot: SlotId, command: Command) -> Result<(), Refusal> {
         if self.ctx.is_write_queue_full() {
             self.ctx.counters.disk_refusals += 1;
@@ -180,16 +209,19 @@ impl CallEnv<'_> {
         if accepted { Ok(()) } else { Err(Refusal::Busy) }
     }
 
+    /// Loads rows from the local store. The results are passed to [`Calls::on_rows`].
     fn load(&mut self, call: u64, queries: impl IntoIterator<Item = Query>) {
         self.ctx.load(LoadWaiter::Call(call), queries);
     }
 
-    /// Reads a channel as `viewer` sees it. Nobody, and the system, see all of it.
+    /// Reads a channel as `viewer` sees it. An empty viewer and the system uid see all messages.
+    ///
+    /// The response is passed to [`Calls::on_read`] together with `part`, which distinguishes the reads of one call.
     fn read(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
         self.request_read(call, part, channel, viewer, kind, false);
     }
 
-    /// The same, with what became of messages that events followed.
+    /// Reads a channel like [`Self::read`], and includes the event summaries of the messages.
     fn read_with_events(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
         self.request_read(call, part, channel, viewer, kind, true);
     }
@@ -212,14 +244,14 @@ impl CallEnv<'_> {
         );
     }
 
-    /// Every shard forgets what it remembers; then the call is done.
+    /// Invalidates cached data on all shards, and ends the call once no stale copy can be used.
     fn invalidate(&mut self, call: u64, slot: SlotId, invalidation: &Invalidation) -> NextAction {
         let must_wait = self.grants.start_invalidation(self.ctx, self.slots, call, slot, invalidation);
         if must_wait { NextAction::Wait(CallState::Invalidate) } else { NextAction::Respond(ApiResponse::Done) }
     }
 }
 
-/// What applying a command means for a call that only wanted it applied.
+/// Converts the outcome of a command to a result, for calls that only need to know whether it was applied.
 fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
     match outcome {
         Outcome::Done
@@ -235,7 +267,7 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
 }
 
 impl Calls {
-    /// Calls that are not answered.
+    /// Returns the number of pending calls.
     pub fn len(&self) -> usize {
         self.pending.len()
     }
@@ -244,7 +276,7 @@ impl Calls {
         self.pending.is_empty()
     }
 
-    /// A call arrived.
+    /// Starts a call. Exactly one response is sent to `reply_to`, at the latest after `limits::CALL_TIMEOUT`.
     pub fn start(&mut self, env: &mut CallEnv<'_>, reply_to: Address<CallId>, request: ApiRequest) {
         if self.pending.len() >= limits::CALLS_MAX {
             return respond(env.ctx, reply_to, ApiResponse::Refused(Refusal::Busy));
@@ -270,6 +302,7 @@ impl Calls {
         }
     }
 
+    /// Runs the first step of a call.
     fn dispatch(&mut self, env: &mut CallEnv<'_>, call: u64, request: ApiRequest) -> StepResult {
         request.check_lookup_keys()?;
         match request {
@@ -330,7 +363,7 @@ impl Calls {
         }
     }
 
-    /// Calls that are overdue get their answer: the outcome is unknown.
+    /// Ends overdue calls with [`Refusal::Timeout`], which means that their outcome is unknown.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
         self.audience_sends.retain(|call| self.pending.contains_key(&call));
@@ -351,7 +384,7 @@ impl Calls {
         }
     }
 
-    /// Goes on with a call that is still waited for.
+    /// Runs the next step of a call. Does nothing if the call has already finished or timed out.
     fn resume(
         &mut self,
         env: &mut CallEnv<'_>,
@@ -368,14 +401,14 @@ impl Calls {
         }
     }
 
-    /// A slot command of a call is applied.
+    /// Resumes a call with the outcome of its slot command.
     pub fn on_applied(&mut self, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) {
         self.resume(env, call, |_, env, state| match state {
             CallState::SetToken(set_token) => check_outcome(outcome).map(|()| set_token.on_stored(env, call)),
             CallState::QuitDevices(quit) => check_outcome(outcome).map(|()| quit.on_cleared(env, call)),
             CallState::Ban(user) => check_outcome(outcome).map(|()| lists::on_banned(env, call, user)),
             CallState::CommandSync(sync) => check_outcome(outcome).map(|()| sync.respond()),
-            // The message is stored: Busy would say that nothing was done.
+            // The message is already stored, and `Busy` would imply that nothing changed.
             CallState::RegisterStream(_) if *outcome == Outcome::Stale => Err(Refusal::Timeout),
             CallState::RegisterStream(sent) => {
                 check_outcome(outcome).map(|()| NextAction::Respond(ApiResponse::Sent(sent)))
@@ -392,7 +425,7 @@ impl Calls {
         });
     }
 
-    /// Rows of a call were read; `None` = the store could not.
+    /// Resumes a call with the results of its load. `None` means that the load failed.
     pub fn on_rows(&mut self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) {
         self.resume(env, call, |calls, env, state| match state {
             CallState::ChangeList(list) => list.on_record(env, call, results),
@@ -414,7 +447,7 @@ impl Calls {
         });
     }
 
-    /// One read of a call is done.
+    /// Resumes a call with the response to one of its channel reads.
     pub fn on_read(&mut self, env: &mut CallEnv<'_>, call: u64, part: u32, response: Box<ReadResponse>) {
         self.resume(env, call, |calls, env, state| match state {
             CallState::ReadMessages(read) => read.on_read(*response),
@@ -428,7 +461,7 @@ impl Calls {
         });
     }
 
-    /// A message that a call sent is stored, or not.
+    /// Resumes a call with the ack of a message that it sent.
     pub fn on_send_ack(&mut self, env: &mut CallEnv<'_>, call: u64, ack: send::Ack) {
         self.resume(env, call, |_, env, state| match state {
             CallState::Send(send) => Ok(send.on_ack(env, call, ack)),
@@ -438,7 +471,7 @@ impl Calls {
         });
     }
 
-    /// Nobody goes by what a call made void any more.
+    /// Resumes a call once no shard can use the data that the call invalidated.
     pub fn on_invalidated(&mut self, env: &mut CallEnv<'_>, call: u64) {
         self.resume(env, call, |_, _, state| match state {
             CallState::DeleteMessages(deletion) => deletion.finish_step(DeletionStage::Done),
@@ -447,7 +480,8 @@ impl Calls {
         });
     }
 
-    /// The system accounts as they are now are on their way to every shard.
+    /// Resumes a call after the system accounts are loaded. A read responds with them, and a change broadcasts them to
+    /// all shards.
     pub fn on_system_uids(&mut self, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) {
         self.resume(env, call, |_, env, state| match (state, invalidation) {
             (CallState::ReadSystemUids, Invalidation::SystemUids(_, uids)) => {
@@ -457,7 +491,7 @@ impl Calls {
         });
     }
 
-    /// Membership rows that a call waited for are recorded, or take too long.
+    /// Resumes a call after the membership rows that it waited for are committed, or after that wait timed out.
     pub fn on_outbox_completed(&mut self, env: &mut CallEnv<'_>, call: u64) {
         self.resume(env, call, |_, env, state| match state {
             CallState::ChangeList(list) => list.finish_after_outbox(env, call),
@@ -465,7 +499,7 @@ impl Calls {
         });
     }
 
-    /// The leader of a slot said who is online.
+    /// Resumes an online status query with the response of one slot leader.
     pub fn on_online(
         &mut self,
         env: &mut CallEnv<'_>,
@@ -478,22 +512,23 @@ impl Calls {
         });
     }
 
-    /// The authority of a channel dealt with an event.
+    /// Ends a call with the channel authority's response to its event.
     pub fn on_event(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<EventResponse, Refusal>) {
         self.resume(env, call, |_, _, _| result.map(|response| NextAction::Respond(ApiResponse::Event(response))));
     }
 
-    /// The authority of a channel that had to go answered.
+    /// Resumes a channel deletion with the channel authority's response.
     pub fn on_deleted(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<(), Refusal>) {
         self.resume(env, call, |_, env, state| match state {
-            // A leader that was replaced could still answer a resend from the deleted log.
+            // Fence former leaders, which could otherwise still acknowledge a resent message from the deleted log.
             CallState::DeleteChannel(slot) => result.map(|()| env.invalidate(call, slot, &Invalidation::FormerLeader)),
             other => Ok(NextAction::Wait(other)),
         });
     }
 }
 
-/// A transfer that moves nothing. Those that do are taken by `shard/transfer.rs`.
+/// Handles a slot transfer that is invalid or whose target is this node. Real transfers are handled in
+/// `shard/transfer.rs`.
 fn validate_noop_transfer(env: &CallEnv<'_>, slot: SlotId, to: NodeId) -> StepResult {
     let config = &env.ctx.config;
     let message = if slot.0 >= config.slots {

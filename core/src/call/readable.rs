@@ -1,4 +1,5 @@
-//! Where a user may search: the channels of their conversations, each above its floor (semantics 6.3.2, docs/guide/search.md).
+//! Lists the channels that a user may search, each with the seq up to which its messages are invisible to the user
+//! (semantics 6.3.2, docs/guide/search.md).
 
 use super::conversations::visibility_floor;
 use super::user_scan::{next_page_key, user_page_query};
@@ -14,11 +15,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// A user's rows are being read.
+/// The state of the call while the user's membership rows are being loaded.
 #[derive(Clone, Debug)]
 pub(super) struct ReadableChannelsCall {
     uid: Text,
+    /// The single channel to check, or `None` to list all channels.
     only_channel: Option<ChannelKey>,
+    /// The readable channels found so far, each with its [`visibility_floor`].
     channels: Vec<(ChannelKey, u64)>,
 }
 
@@ -63,10 +66,12 @@ impl ReadableChannelsCall {
         Ok(NextAction::Wait(CallState::ReadableChannels(self)))
     }
 
+    /// Adds the channel to the result if the membership row allows the user to search it.
     fn add(&mut self, key: ChannelKey, row: &Bytes) -> Result<(), Refusal> {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
         let is_in_pair = |uid: &str| kind::pair(&key).is_some_and(|(a, b)| a == uid || b == uid);
-        // Moving a cursor makes a row for anybody (semantics 6.3). Only a list gives it a version.
+        // Moving a cursor creates a membership row even for a non-member (semantics 6.3). Only a list change gives the
+        // row a non-zero version.
         let is_participant = membership.version > 0 || is_in_pair(&self.uid) || kind::visitor(&key) == Some(&*self.uid);
         if membership.live
             && is_participant

@@ -1,4 +1,5 @@
-//! Calls about rules of retention, and about what is left of a user (docs/operations/retention.md). Messages are deleted in `deletion.rs`.
+//! API calls that manage retention rules, report deletions, and find or erase a user's data
+//! (docs/operations/retention.md). Message deletion is implemented in `deletion.rs`.
 
 use super::{
     CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, deletion, into_pages, into_rows,
@@ -20,19 +21,24 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// What such a call waits for.
+/// The operation that a retention call is waiting for.
 #[derive(Clone, Debug)]
 pub(super) enum RetentionStage {
+    /// Loading the retention rules of one channel id, for all channel types.
     ReadRules,
+    /// Loading a page of the slot's deletion rows.
     ReadDeletions,
+    /// Loading a page of the slot's channel records, to find the lists that may contain this uid.
     ReadRecords(SlotId, Text),
-    /// Whether the user is on these lists.
+    /// Loading the user's entries in these lists. The second field is the cursor for the next page, if there is one.
     ReadListEntries(Vec<(ChannelKey, ListKind)>, Option<ChannelKey>),
+    /// Loading the devices and one page of the memberships of a user to erase.
     ReadUserRows {
         uid: Text,
         dry_run: bool,
         is_first_page: bool,
     },
+    /// Waiting for the proposed command to be applied before sending this response.
     AwaitApplied(Box<Response>),
 }
 
@@ -49,7 +55,7 @@ pub(super) fn page_query(env: &CallEnv<'_>, from: Bytes, to: Bytes) -> Query {
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// All rows of a range whose keys differ in one byte.
+/// Returns a query for a range whose keys differ in only one byte, so that it has at most 256 rows.
 fn single_page_query((from, to): (Bytes, Bytes)) -> Query {
     Query::Range { family: Family::Meta, from, to, rows_max: 256, bytes_max: limits::SYNC_BYTES_MAX, reverse: false }
 }
@@ -114,7 +120,7 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: Request) -> StepR
     wait(stage)
 }
 
-/// The rows of a load of one page, each with what its key says, and whether more follow.
+/// Decodes a loaded page into pairs of parsed key and row. The returned flag is `true` if more rows follow.
 fn decode_page<K, R: RowFormat>(
     results: Option<Vec<QueryResult>>,
     parse_key: fn(&Bytes) -> Option<K>,
@@ -168,6 +174,8 @@ impl RetentionStage {
     }
 }
 
+/// Proposes the removal of one page of the user's memberships and, with the first page, of the user's devices. A dry
+/// run only counts them.
 fn erase_user(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -180,7 +188,8 @@ fn erase_user(
     let channels: Option<Vec<_>> = rows.iter().map(|(key, _)| keys::parse_membership(key, &uid)).collect();
     let mut channels = channels.ok_or(CORRUPT)?;
     let next = channels.last().filter(|_| *more).cloned();
-    // Such a channel makes its rows once: if the uid were used again, the chat would be in no list of conversations.
+    // Keep the rows of channels in which the user is a participant, such as person channels. These rows are created
+    // only once, so the chat would be missing from the conversation list if the uid were reused.
     channels.retain(|channel| !kind::participants(channel, false).any(|participant| participant == &*uid));
     let response = Response::EraseUser { devices: flags.len() as u64, conversations: channels.len() as u64, next };
     if dry_run {

@@ -1,5 +1,6 @@
-//! Messages that a back end sends (http-api 4.1, 4.2, semantics 4.11). They take the way of everybody's, with a call in the place of
-//! the connection.
+//! API calls that send messages (http-api 4.1, 4.2, semantics 4.11).
+//!
+//! These messages take the same path as a client's SEND, with the call in place of the connection.
 
 use super::lists::ChangeListCall;
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, events, into_rows};
@@ -22,31 +23,37 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
-/// What became of one message.
+/// The result of a message that a call sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Ack {
-    /// Given at the call.
+    /// The message id that the call allocated. It identifies the SEND that this ack belongs to.
     pub ack_id: i64,
-    /// That of the stored message.
+    /// The id of the stored message. It differs from `ack_id` if the SEND was a duplicate.
     pub message_id: i64,
     pub seq: u64,
     pub reason: ReasonCode,
 }
 
+/// The state of a call that waits for the ack of one message.
 #[derive(Clone, Debug)]
 pub(super) struct SendCall {
     client_msg_no: Text,
-    /// Events may follow: the channel as its sender named it, and what is remembered for them.
+    /// The session to store after the ack, with the channel as the sender wrote it. `None` if the message is not a
+    /// stream and has no audience.
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
+/// The state of a call that sends the same payload to several person channels.
 #[derive(Clone, Debug)]
 pub(super) struct SendBatchCall {
-    /// By the ids that the messages were given.
+    /// The recipients of the unacknowledged messages, by [`Ack::ack_id`].
     pending: BTreeMap<i64, Text>,
+    /// The recipients whose message was rejected, with the reason.
     failed: Vec<(Text, ReasonCode)>,
 }
 
+/// Sends one message. Without a `channel_id`, the message goes to `subscribers`: directly if it is not persisted, and
+/// otherwise through a temporary channel.
 pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     send.check()?;
     if send.check {
@@ -67,7 +74,7 @@ pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepR
     ChangeListCall::with_send(channel, uids, SendRequest { subscribers: Vec::new(), ..send })?.start(env, call)
 }
 
-/// The channel in whose log it belongs.
+/// Returns the channel whose log stores the message. A command message is stored in the command channel.
 fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     let stored = channel::stored_key(&sender_uid(send), &send.channel_id, send.channel_type);
     let mut channel = stored.map_err(|_| Refusal::invalid("channel_id or channel_type is not valid"))?;
@@ -77,7 +84,8 @@ fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     Ok(channel)
 }
 
-/// A message with `check` begins where a client's does: at the home of its sender (semantics 4.11.8).
+/// Loads the sender's record for a message with `check`. Like a client's SEND, such a message is first checked on the
+/// leader of the sender's slot (semantics 4.11.8).
 fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     let from = sender_uid(&send);
     let slot = env.slot_of(&from);
@@ -88,7 +96,7 @@ fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResul
     Ok(NextAction::Wait(CallState::CheckSender(Box::new(send))))
 }
 
-/// The sender's own record was read.
+/// Runs the sender's permission checks with the loaded record, and submits the message if they pass.
 pub(super) fn on_sender_loaded(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -98,7 +106,7 @@ pub(super) fn on_sender_loaded(
     let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
     let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
     let mut event = build_event(env, call, Some(target_channel(&send)?), &send)?;
-    // No stage asks for it: who is banned has no connection to send on.
+    // The handler chain does not check for a ban, because a banned user has no connection to send from.
     let banned = flags.ban;
     let banned = env.ctx.mutate(Mutant::CheckedSendIgnoresBan, banned, false);
     let flow =
@@ -109,7 +117,7 @@ pub(super) fn on_sender_loaded(
     Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })))
 }
 
-/// The members of the temporary channel are there: the command follows.
+/// Sends a command message to a temporary channel after its members are stored.
 pub(super) fn send_to_temp_channel(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -126,6 +134,7 @@ fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: 
     submit(env, event, &send)
 }
 
+/// Forwards the message, then either waits for its ack or responds immediately with seq 0.
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     route(env, event)?;
@@ -136,7 +145,8 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
         audience: audience(send),
         ..StreamSession::default()
     };
-    // Events are taken for any message, and without a session they go to everybody.
+    // A message with an audience always needs a session. Events are accepted for any message, and without a session
+    // they would reach all members.
     let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (client_channel, session()));
     if send.wait || send.check || stream.is_some() {
         return Ok(NextAction::Wait(CallState::Send(SendCall { client_msg_no, stream })));
@@ -149,6 +159,7 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
     })))
 }
 
+/// Sends `payload` to the person channel of each subscriber. The response lists the recipients that failed.
 pub(super) fn send_batch(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -198,7 +209,8 @@ fn sender_uid(send: &SendRequest) -> Text {
     if send.from_uid.is_empty() { Text::from(channel::SYSTEM_UID) } else { send.from_uid.clone() }
 }
 
-/// `subscribers` beside a channel, as a record holds them.
+/// Returns the sorted, deduplicated audience of the message. `subscribers` is an audience only if the request also has
+/// a `channel_id`.
 fn audience(send: &SendRequest) -> Vec<Text> {
     let mut uids = if send.channel_id.is_empty() { Vec::new() } else { send.subscribers.clone() };
     uids.sort_unstable();
@@ -206,7 +218,7 @@ fn audience(send: &SendRequest) -> Vec<Text> {
     uids
 }
 
-/// The message as its channel's authority takes it.
+/// Allocates a message id and builds the SEND for the channel authority. Fails with `Busy` if no id is available.
 pub(super) fn build_event(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -244,6 +256,7 @@ pub(super) fn build_event(
     Ok(event)
 }
 
+/// Forwards the SEND to the channel authority. Fails with `Busy` if it cannot be forwarded now.
 fn route(env: &mut CallEnv<'_>, event: SendEvent) -> Result<(), Refusal> {
     let leader =
         event.channel.as_ref().map(|c| env.ctx.leader_for_key(&c.id)).filter(|leader| env.ctx.can_forward(*leader));

@@ -1,4 +1,5 @@
-//! What calls about all channels of a user share: their rows come page by page, and of many channels only some are read at once.
+//! Helpers for calls that scan all channels of a user: paging through the user's rows, and limiting the number of
+//! concurrent channel reads.
 
 use super::{CORRUPT, CallEnv};
 use crate::error::Refusal;
@@ -9,17 +10,18 @@ use crate::store::{Family, Query, keys};
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Reads that a call has to make: some are under way, the others follow as those are answered.
+/// Limits the concurrency of a call's channel reads, based on the size of the largest response so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ParallelReads {
     next_index: usize,
     in_flight: usize,
-    /// Bytes that a read brought, at most; 0 before the first one.
+    /// The size in bytes of the largest response so far, or 0 before the first response.
     largest_bytes: usize,
 }
 
 impl ParallelReads {
-    /// The next of `all` reads, if it may begin now.
+    /// Returns the index of the next read to start, or `None` if all `total` reads have started or the concurrency
+    /// limit is reached.
     pub fn start_next(&mut self, page_sizes: &PageSizes, total: usize) -> Option<usize> {
         let concurrency = match self.largest_bytes {
             0 => page_sizes.call_reads_initial as usize,
@@ -32,19 +34,21 @@ impl ParallelReads {
         Some(self.next_index - 1)
     }
 
-    /// One of them brought so many bytes.
+    /// Records that a read completed with a response of `bytes` bytes.
     pub fn on_response(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.largest_bytes = self.largest_bytes.max(bytes).max(1);
     }
 
-    /// Nothing is under way, and nothing is left to ask.
+    /// Returns `true` if all `total` reads have completed.
     pub const fn is_done(self, total: usize) -> bool {
         self.in_flight == 0 && self.next_index >= total
     }
 }
 
-/// A page of a user's rows in one of their tables; `behind` is the last key of the page before.
+/// Returns the query for one page of a user's rows in `table`. `after_key` is the last key of the previous page.
+///
+/// Fails with `Busy` if this shard does not lead the user's slot.
 pub(super) fn user_page_query(
     env: &CallEnv<'_>,
     table: u8,
@@ -61,7 +65,7 @@ pub(super) fn user_page_query(
     Ok(Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false })
 }
 
-/// The key behind which the next page begins; none after the last one.
+/// Returns the key after which the next page starts, or `None` if `rows` is the last page.
 pub(super) fn next_page_key(env: &CallEnv<'_>, rows: &[(Bytes, Bytes)], more: bool) -> Result<Option<Bytes>, Refusal> {
     let more = env.ctx.mutate(Mutant::UserRowsFirstPageOnly, more, false);
     if !more {

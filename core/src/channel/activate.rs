@@ -1,5 +1,7 @@
-//! From cold to taking part: the head row, the shape of the log and its tail; and where the slot's leader is, what the slot's
-//! tables say (cluster-and-raft 4.18, 4.19).
+//! Loads a channel from storage into memory (cluster-and-raft 4.18, 4.19).
+//!
+//! Every replica reads the head row, the epoch markers and the tail of the log, and then restores its Raft group. The
+//! slot leader also reads the channel's metadata from the slot's tables.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter};
@@ -23,25 +25,28 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What was read of a log: where its epochs begin, and its entries above the commit hint.
+/// The part of a log that is read to restore the Raft group.
 #[derive(Clone, Debug, Default)]
 struct LogTail {
+    /// `true` once the epoch markers have been read. They are the first result of the first load.
     markers_read: bool,
+    /// Each epoch with the log index of its marker.
     markers: Vec<(Epoch, u64)>,
+    /// The entries above the commit hint (`hw` in the head row).
     entries: Vec<Entry>,
 }
 
-/// What a channel needs until it takes part.
+/// State that a channel needs only while it is loading.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LoadState {
-    /// The log above the head row, while it is being read.
+    /// The part of the log that has been read so far.
     tail: LogTail,
-    /// What came for the replica meanwhile.
+    /// Raft inputs that arrived during loading, each with the channel generation that it is addressed to.
     buffered_inputs: VecDeque<(u64, Input)>,
 }
 
 impl LoadState {
-    /// An input of the replica of `generation`, for later; beyond the bound it is lost.
+    /// Buffers a Raft input for `generation` until loading finishes. Drops the input if the buffer is full.
     pub fn buffer_input(&mut self, generation: u64, input: Input) {
         if self.buffered_inputs.len() < limits::EARLY_INPUTS_MAX {
             self.buffered_inputs.push_back((generation, input));
@@ -54,12 +59,14 @@ impl LoadState {
 }
 
 impl Channels {
-    /// The channel in memory, loading it if need be. `None`: no room.
+    /// Returns the slab index of the channel, and starts loading the channel if it is not in memory.
+    ///
+    /// Returns `None` if the slot is not loaded or there is no capacity for another channel.
     pub(super) fn ensure_loaded(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey) -> Option<u32> {
         if let Some(index) = self.by_key.get(key) {
             return Some(*index);
         }
-        // While the slot's rows are being read, or put in place, nothing can be said of its channels.
+        // A slot's channels cannot be loaded while the slot's rows are being read or restored.
         if !slots.is_loaded(slot_of(&key.id, ctx.config.slots)) || !self.ensure_capacity(ctx) {
             return None;
         }
@@ -70,7 +77,7 @@ impl Channels {
         self.next_activation += 1;
         let index = self.slab.insert(Channel { loads_in_flight: 1, ..channel }) as u32;
         let get = |family, key| Query::Get { family, key };
-        // What the slot says of it, as far as it is applied here: a generation that was deleted is not taken up again.
+        // Also read the locally applied assignment, so that a deleted generation is not activated again.
         let assignment_key = keys::assignment(slot, &key);
         slots.start_read(slot, &assignment_key);
         let queries = [
@@ -84,7 +91,9 @@ impl Channels {
         Some(index)
     }
 
-    /// The same, to be served by this node. `None`: no room, or its slot is led elsewhere.
+    /// Like `ensure_loaded`, but also starts managing the channel so that it gets a leader on this node.
+    ///
+    /// Returns `None` if there is no capacity or this shard does not lead the channel's slot.
     pub(super) fn ensure_leader(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey) -> Option<u32> {
         let existing = self.by_key.get(key).copied();
         if let Some(control) = existing.map(|index| &mut self.slab[index as usize].control).filter(|c| c.is_managed()) {
@@ -109,7 +118,7 @@ impl Channels {
         Some(index)
     }
 
-    /// Channels that may owe distribution after a crash are activated.
+    /// Activates dirty channels, which may have undistributed messages after a crash.
     pub(super) fn activate_dirty(
         &mut self,
         ctx: &mut Ctx,
@@ -120,13 +129,15 @@ impl Channels {
             match self.ensure_leader_if_exists(ctx, slots, &key) {
                 Some(index) => self.slab[index as usize].from_dirty_list = true,
                 None if slots.leads(slot_of(&key.id, ctx.config.slots)) => self.activation_backlog.push_back(key),
-                // A page may come when its slot is led elsewhere: whoever leads it reads the list anew.
+                // Slot leadership moved while the page was being read. The new leader reads the dirty list itself.
                 None => {}
             }
         }
     }
 
-    /// The head row was read; `None` = the store could not.
+    /// Handles the loaded head row, dirty row and assignment, then starts reading the log if there is one.
+    ///
+    /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub fn on_head_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -143,7 +154,7 @@ impl Channels {
         let assignment_row =
             slots.finish_read(channel.slot, &assignment_key, rows.as_ref().map(|rows| rows[2].clone()));
         if channel.phase == Phase::Stopped {
-            // What the slot says of it could not be read: it is forgotten, and read again as a whole.
+            // The metadata load failed in the meantime. The channel will be evicted and later loaded from scratch.
             return;
         }
         let recovered =
@@ -161,7 +172,9 @@ impl Channels {
         self.reconcile(ctx, slots, index);
     }
 
-    /// What the slot's tables say was read; `None` = the store could not.
+    /// Handles the channel's metadata from the slot's tables: its assignment, directory flag and record.
+    ///
+    /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub fn on_metadata_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -190,7 +203,9 @@ impl Channels {
         }
     }
 
-    /// A part of the log was read.
+    /// Handles a loaded page of the log. Reads the next page, or restores the Raft group after the last one.
+    ///
+    /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub fn on_log_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -216,12 +231,12 @@ impl Channels {
         Arc::clone(self.group_config.get_or_insert_with(|| Arc::new(ctx.group_config(Mode::Assigned))))
     }
 
-    /// Everything known of the log is in memory: what came meanwhile is handled.
+    /// Moves the channel to `Phase::Running` and handles the inputs that were buffered during loading.
     fn finish_loading(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         channel.phase = Phase::Running;
         channel.last_active = ctx.now.mono;
-        // It may have been deleted while its log was read.
+        // The channel may have been deleted while its log was being read.
         self.end_generation_if_stale(ctx, index);
         let channel = &mut self.slab[index as usize];
         let buffered_inputs = core::mem::take(&mut channel.load_state.buffered_inputs);
@@ -232,7 +247,7 @@ impl Channels {
         self.slab[index as usize].arm(ctx, index);
     }
 
-    /// The log begins: a generation of which nothing is stored here. What is left of an older one goes (S80).
+    /// Starts an empty log for `generation`, and deletes the log of any older generation (S80).
     pub(super) fn start_generation(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
         if ctx.mutant(Mutant::OldGenerationLogReused) && channel.group.is_some() {
@@ -248,13 +263,14 @@ impl Channels {
         channel.admission.on_new_log();
         channel.create_group(ctx, group_config, Log::default(), 0);
         if had_old_log {
-            // Nothing on disk may say any more that the older one is here.
+            // Write the new head row now, so that nothing on disk refers to the older generation.
             channel.write_head(ctx);
         }
     }
 
-    /// A damaged or unreadable row (`fault`), or a slot that takes nothing: the channel refuses everything, and is forgotten so that
-    /// a later try reads again.
+    /// Stops the channel: it rejects all requests until it is evicted, and a later request loads it again.
+    ///
+    /// `fault` is the storage error that caused the stop, or `None` if the slot did not accept a proposal.
     pub(super) fn stop(&mut self, ctx: &mut Ctx, index: u32, fault: Option<StoreFault>) {
         self.step_down(ctx, index);
         let channel = &mut self.slab[index as usize];
@@ -268,7 +284,7 @@ impl Channels {
         channel.last_active = ctx.now.mono;
         channel.admission.refuse_all(ctx, &mut self.dedup, fault);
         channel.directory.abandon(ctx);
-        // Events and transient messages come to a channel that is still being read.
+        // Stream events and transient messages can be queued even while the channel is loading.
         channel.outgoing.clear();
         channel.control.finish_delete_requests(ctx, Err(Refusal::Timeout));
         channel.arm(ctx, index);
@@ -276,14 +292,14 @@ impl Channels {
     }
 }
 
-/// What the slot's tables say of a channel: its assignment, whether its participants have their rows, its record.
+/// Returns the keys of the channel's rows in the slot's tables: assignment, `ChannelMeta` and channel record.
 fn metadata_keys(channel: &Channel) -> [Bytes; 3] {
     let (slot, key) = (channel.slot, &channel.key);
     [keys::assignment(slot, key), keys::channel_meta(slot, key), keys::record(slot, &base_key(key))]
 }
 
 impl Channel {
-    /// The rows that [`facts`] names.
+    /// Decodes and caches the rows named by `metadata_keys`, which must be in the same order.
     fn apply_metadata(&mut self, rows: &[Option<Bytes>]) -> Result<(), CorruptRow> {
         let [assignment, meta, record] = rows else { return Err(CorruptRow) };
         self.policy.set_record(record.as_ref().map(ChannelRecord::decode).transpose()?.as_ref());
@@ -297,7 +313,9 @@ impl Channel {
         Ok(())
     }
 
-    /// Where the log begins to be read: above the commit hint, or nowhere if the head row is exact.
+    /// Starts reading the next page of the log tail. The first load also reads the epoch markers.
+    ///
+    /// Only a dirty channel has a tail to read. Otherwise the head row already has the exact end of the log.
     fn load_log(&mut self, ctx: &mut Ctx, index: u32, is_first_page: bool) {
         let mut queries = Vec::with_capacity(2);
         let range = |family, from: [u8; 18], to: [u8; 18], rows_max, bytes_max| Query::Range {
@@ -326,7 +344,7 @@ impl Channel {
             queries.push(range(Family::Log, from, to, ctx.config.page_sizes.log, limits::APPEND_BYTES_MAX as u32));
         }
         if is_first_page && !ctx.config.is_standalone() {
-            // For its timestamp.
+            // Read the last committed message for its timestamp (see `AppendState::next_timestamp`).
             let seq = if self.head.is_dirty() { self.head.row().hw } else { self.head.row().end.index };
             queries.push(Query::Get {
                 family: Family::Log,
@@ -336,9 +354,9 @@ impl Channel {
         ctx.load(LoadWaiter::ChannelLog(index, self.activation), queries);
     }
 
-    /// Keeps what was read; true when there is more.
+    /// Adds the results of `load_log` to the log tail. Returns `true` if there is another page.
     fn apply_log_pages(&mut self, ctx: &Ctx, mut pages: Vec<QueryResult>) -> Result<bool, CorruptRow> {
-        // A message that cannot be read is its readers' trouble, and stops no sender.
+        // This row is only needed for its timestamp. If it is unreadable, reads of it fail but SENDs continue.
         if let Some(last_row) = pages.pop_if(|_| !self.load_state.tail.markers_read && !ctx.config.is_standalone())
             && let Ok(Some(row)) = last_row.into_row()
             && let Ok(record) = Record::decode(0, &row)
@@ -357,7 +375,7 @@ impl Channel {
                 } else {
                     let record = Record::decode(key_number, &row)?;
                     self.append_state.record_timestamp(&record);
-                    // The head row, and with it the senders' last seqs, may be older than this entry.
+                    // The sender rows are written with the head row, so they may not include this entry yet.
                     self.head.record_sender_seq(&record.from_uid, key_number, self.head.row().hw);
                     self.head.record_expiry(key_number, record.expire);
                     self.load_state.tail.entries.push(Entry {
@@ -374,7 +392,7 @@ impl Channel {
         Ok(has_more)
     }
 
-    /// The replica as the disk has it.
+    /// Restores the Raft group from the head row and the log tail. Fails if the two are inconsistent.
     fn restore_group(&mut self, ctx: &Ctx, group_config: Arc<GroupConfig>) -> Result<(), CorruptRow> {
         if ctx.mutant(Mutant::SeqReusedAfterRestart) && self.head.is_dirty() {
             let end = self.head.row().end.index;
@@ -412,7 +430,8 @@ impl Channel {
             corrupt: false,
         };
         let mut group = RaftGroup::new(group_config, stored, ctx.now.mono);
-        // Nothing fetches every microsecond, so this is above all numbers of an earlier activation.
+        // A replica sends less than one fetch per microsecond, so the clock in microseconds is above every fetch number
+        // of an earlier activation.
         let fetch_seq = ctx.now.mono.0 / 1_000;
         let fetch_seq = ctx.mutate(Mutant::FetchSeqResetOnReload, fetch_seq, 0);
         group.set_fetch_seq(fetch_seq);

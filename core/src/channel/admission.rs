@@ -1,5 +1,7 @@
-//! SENDs of one channel before they are appended: queued until the chain has judged them, parked while dedup looks on disk, ready for
-//! the next append; and what memory knows of the log's keys.
+//! Queues for the SENDs of one channel that have not been appended yet.
+//!
+//! A SEND is *queued* until the handler chain authorizes it, *parked* while its dedup key is looked up on disk, and
+//! *ready* when it can go into the next append. `admit.rs` moves SENDs through these stages.
 
 use super::dedup::{DedupCache, DedupEntry, Fingerprint};
 use super::intercept::InterceptQueue;
@@ -16,36 +18,39 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// A SEND that passed the chain up to dedup and waits to be appended.
+/// An authorized SEND that has not been appended yet.
 #[derive(Clone, Debug)]
 pub(super) struct AdmittedSend {
     pub event: Box<SendEvent>,
+    /// The dedup key. `None` if the SEND is transient or has no `client_msg_no`.
     pub key: Option<Fingerprint>,
     pub payload_hash: u64,
 }
 
 impl AdmittedSend {
-    /// About what its entry will take.
+    /// Returns the approximate size of the log entry for this SEND.
     fn bytes(&self) -> usize {
         self.event.size()
     }
 }
 
-/// A SEND whose key is being looked up on disk.
+/// A SEND that waits for a dedup lookup on disk: its own, or that of an earlier SEND from the same sender.
 #[derive(Clone, Debug)]
 pub(super) struct ParkedSend {
     pub admitted: AdmittedSend,
     pub lookup: DedupLookup,
 }
 
-/// What is known of a parked event's key.
+/// The state of the dedup lookup for a parked SEND.
 #[derive(Clone, Debug)]
 pub(super) enum DedupLookup {
-    /// This load decides.
+    /// The load with this ID is reading the dedup row.
     InFlight(u64),
-    /// Not in the log; it only waits behind an earlier event of the same sender.
+    /// The key is not in the log.
     New,
+    /// The log already has a message with this key.
     InLog(DedupEntry),
+    /// The dedup row could not be read or decoded.
     Unreadable,
 }
 
@@ -61,34 +66,39 @@ impl DedupLookup {
     }
 }
 
-/// See the module.
+/// The SENDs of one channel that wait to be appended, and how much of its log the dedup cache covers.
 #[repr(C)]
 #[derive(Clone, Debug, Default)]
 pub(super) struct Admission {
-    /// SENDs that have not passed the chain.
+    /// SENDs that have not been authorized yet, in arrival order.
     queue: VecDeque<Box<SendEvent>>,
+    /// SENDs that wait for the next append.
     ready: VecDeque<AdmittedSend>,
+    /// Total size of the SENDs in `ready`.
     ready_bytes: usize,
-    /// Memory holds the keys of every entry of the log.
+    /// `true` if every dedup key of the log is in the dedup cache or in its filter of evicted keys.
     keys_complete: bool,
-    /// Entries came from another leader: what memory knows of keys is not all.
+    /// `true` if the log has entries from another leader. Their keys are not in the dedup cache.
     was_follower: bool,
-    /// Its log began in this process: two planted bugs ask.
+    /// `true` if the log was created since the channel was loaded. Only two mutants read this.
     created_here: bool,
-    /// So many at the front of the queue wait for the system accounts, or behind one of their sender that does.
+    /// Number of deferred SENDs at the front of `queue`. Each waits for the list of system accounts, or behind a
+    /// deferred SEND from the same sender.
     deferred: u32,
-    /// When they are judged again: by then their verdict may not depend on the system accounts any more.
+    /// When to check the deferred SENDs again. By then their result may no longer depend on the system accounts.
     recheck_at: Instant,
+    /// Number of dedup loads in flight.
     parked_loads: usize,
     parked: VecDeque<ParkedSend>,
+    /// SENDs that wait for interceptors.
     pub intercepting: InterceptQueue,
-    /// Duplicates of entries in flight: answered with them.
+    /// Duplicates of SENDs that are still in flight. Each gets the same response as its original.
     duplicates: Vec<(Fingerprint, Box<SendEvent>)>,
     next_load_id: u64,
 }
 
 impl Admission {
-    /// Whether no other SEND is taken; `owed` counts those that are answered later.
+    /// Returns `true` if the channel cannot accept another SEND. The `pending_acks` count toward the queue limit.
     pub fn is_full(&self, pending_acks: usize) -> bool {
         let waiting = self.queue.len()
             + self.parked.len()
@@ -103,17 +113,17 @@ impl Admission {
         self.queue.push_back(event);
     }
 
-    /// The next one to judge.
+    /// Removes and returns the first queued SEND that is not deferred.
     pub fn pop(&mut self) -> Option<Box<SendEvent>> {
         self.queue.remove(self.deferred as usize)
     }
 
-    /// It cannot be judged yet.
+    /// Puts back a SEND that cannot be authorized yet, so that `pop` returns it next.
     pub fn requeue(&mut self, event: Box<SendEvent>) {
         self.queue.insert(self.deferred as usize, event);
     }
 
-    /// It cannot be judged yet, and SENDs of other senders pass it.
+    /// Defers a SEND that cannot be authorized yet. SENDs from other senders may overtake it.
     pub fn defer(&mut self, ctx: &Ctx, event: Box<SendEvent>) {
         if self.deferred == 0 {
             self.recheck_at = ctx.now.mono + limits::LEASE_RENEW_INTERVAL;
@@ -126,7 +136,8 @@ impl Admission {
         self.queue.range(..self.deferred as usize).any(|event| event.from_uid == *sender)
     }
 
-    /// What was set aside is judged again when the system accounts are known, and else from time to time.
+    /// Makes the deferred SENDs eligible again if the system accounts are known or `recheck_at` has passed. Otherwise
+    /// waits for the lease.
     pub fn recheck_deferred(&mut self, ctx: &mut Ctx, index: u32) {
         if self.deferred == 0 || self.recheck_at <= ctx.now.mono || ctx.check_system_lease() {
             self.deferred = 0;
@@ -135,7 +146,7 @@ impl Admission {
         }
     }
 
-    /// Those that are judged next.
+    /// Returns the queued SENDs that are not deferred, in order.
     pub fn queued(&self) -> impl Iterator<Item = &SendEvent> {
         self.queue.range(self.deferred as usize..).map(|e| &**e)
     }
@@ -152,17 +163,17 @@ impl Admission {
         !self.ready.is_empty()
     }
 
-    /// Nothing waits to be appended.
+    /// Returns `true` if no SEND is waiting to be appended.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.parked.is_empty() && self.intercepting.len() == 0 && self.ready.is_empty()
     }
 
-    /// The queue waits until a load answers.
+    /// Returns `true` if admission must pause until a dedup load completes.
     pub const fn is_at_load_limit(&self, ctx: &Ctx) -> bool {
         self.parked_loads >= ctx.config.page_sizes.parked as usize
     }
 
-    /// Parks a SEND that is new behind earlier ones of its sender, or gives it back if there are none.
+    /// Parks a new SEND if its sender already has a parked SEND. Otherwise returns it to the caller.
     pub fn park_if_blocked(&mut self, admitted: AdmittedSend) -> Option<AdmittedSend> {
         let sender = &admitted.event.from_uid;
         if self.parked.iter().rev().any(|p| p.admitted.event.from_uid == *sender) {
@@ -172,11 +183,12 @@ impl Admission {
         Some(admitted)
     }
 
-    /// Parks a SEND until the load that begins next says whether it is new.
+    /// Parks a SEND until the next dedup load (see `start_load`) shows whether it is a duplicate.
     pub fn park(&mut self, admitted: AdmittedSend) {
         self.parked.push_back(ParkedSend { admitted, lookup: DedupLookup::InFlight(self.next_load_id) });
     }
 
+    /// Counts a new dedup load as in flight and returns its ID.
     pub const fn start_load(&mut self) -> u64 {
         let load_id = self.next_load_id;
         self.parked_loads += 1;
@@ -184,7 +196,9 @@ impl Admission {
         load_id
     }
 
-    /// A load answered. Returns all that is parked: see [`Self::repark_if_blocked`].
+    /// Applies the results of a dedup load, then removes and returns all parked SENDs.
+    ///
+    /// The caller must pass each of them, in order, to `repark_if_blocked`.
     pub fn finish_load(&mut self, load_id: u64, results: Option<Vec<QueryResult>>) -> VecDeque<ParkedSend> {
         self.parked_loads = self.parked_loads.saturating_sub(1);
         let mut rows = results.unwrap_or_default().into_iter();
@@ -196,7 +210,10 @@ impl Admission {
         core::mem::take(&mut self.parked)
     }
 
-    /// In order per sender: one whose load is still out keeps its later ones back. Gives back what is free to go on.
+    /// Parks a SEND again if its lookup, or that of an earlier SEND from the same sender, is still in flight. Otherwise
+    /// returns it to the caller.
+    ///
+    /// `blocked_senders` collects the blocked senders across calls, which preserves the order of each sender's SENDs.
     pub fn repark_if_blocked(&mut self, parked: ParkedSend, blocked_senders: &mut Vec<Text>) -> Option<ParkedSend> {
         let sender = &parked.admitted.event.from_uid;
         if !blocked_senders.contains(sender) {
@@ -209,24 +226,25 @@ impl Admission {
         None
     }
 
-    /// The SEND repeats one that is on its way.
+    /// Holds a duplicate until the outcome of the original SEND with the same `key` is known.
     pub fn attach_duplicate(&mut self, key: Fingerprint, event: Box<SendEvent>) {
         self.duplicates.push((key, event));
     }
 
-    /// The repetitions of a SEND of which is known now what becomes.
+    /// Removes and returns the duplicates that are attached to `key`.
     pub fn take_duplicates(&mut self, key: Fingerprint) -> impl Iterator<Item = Box<SendEvent>> {
         self.duplicates.extract_if(.., move |(k, _)| *k == key).map(|(_, event)| event)
     }
 
-    /// It is appended with the next write.
+    /// Queues a SEND for the next append.
     pub fn push_ready(&mut self, ctx: &mut Ctx, admitted: AdmittedSend) {
         self.ready_bytes += admitted.bytes();
         ctx.ready_bytes += admitted.bytes();
         self.ready.push_back(admitted);
     }
 
-    /// What one append may take, in order.
+    /// Removes and returns the oldest ready SENDs, up to the count and size limits of one append. The first SEND is
+    /// always included.
     pub fn take_ready(&mut self, ctx: &mut Ctx) -> Vec<AdmittedSend> {
         let (mut count, mut bytes) = (0, 0);
         for admitted in &self.ready {
@@ -243,7 +261,7 @@ impl Admission {
         batch
     }
 
-    /// Nobody can say whether they may.
+    /// Rejects all queued SENDs because the data needed to authorize them could not be read.
     pub fn refuse_queued(&mut self, ctx: &mut Ctx) {
         self.deferred = 0;
         for event in self.queue.drain(..) {
@@ -251,7 +269,9 @@ impl Admission {
         }
     }
 
-    /// The channel cannot serve: every waiting SEND goes back to its owner, to be repeated unless the store is to blame.
+    /// Fails every waiting SEND because the channel cannot serve it.
+    ///
+    /// With a storage `fault` the SENDs are rejected. Without one the outcome is `Moved`, and their owners retry them.
     pub fn refuse_all(&mut self, ctx: &mut Ctx, dedup: &mut DedupCache, fault: Option<StoreFault>) {
         let outcome = fault.map_or(SendOutcome::Moved, |_| SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
         let parked = self.parked.drain(..).map(|p| p.admitted);
@@ -272,12 +292,12 @@ impl Admission {
         self.parked_loads = 0;
     }
 
-    /// A log begins.
+    /// Records that a new, empty log starts. The dedup cache will see all of its keys.
     pub const fn on_new_log(&mut self) {
         (self.keys_complete, self.created_here, self.was_follower) = (true, true, false);
     }
 
-    /// An entry of another leader came.
+    /// Records that the log received an entry from another leader.
     pub const fn mark_follower(&mut self) {
         (self.was_follower, self.keys_complete) = (true, false);
     }
@@ -286,12 +306,12 @@ impl Admission {
         self.was_follower
     }
 
-    /// Memory may lack keys of the log from now on.
+    /// Records that the dedup cache may no longer cover all keys of the log.
     pub const fn mark_keys_incomplete(&mut self) {
         self.keys_complete = false;
     }
 
-    /// Whether a key that memory does not have is not in the log either.
+    /// Returns `true` if `key`, which missed the dedup cache, is certainly not in the log, so no disk lookup is needed.
     pub fn is_known_new(&self, ctx: &Ctx, dedup: &DedupCache, key: Fingerprint) -> bool {
         if ctx.mutant(Mutant::DedupCacheMissTreatedAsNew) && self.created_here {
             return true;

@@ -1,7 +1,9 @@
-//! From the queue to the append: the chain, then dedup, which may have to look on disk (semantics 4.8).
+//! Moves queued SENDs toward the append: first the handler chain, then deduplication, which may read from disk
+//! (semantics 4.8).
 //!
-//! An event that is parked, or set aside until the system accounts are known, holds back later events of its own sender; others pass.
-//! So per sender the order of the log is the order of arrival (INV-42).
+//! A SEND that is parked for a dedup lookup, or deferred until the system accounts are known, blocks later SENDs from
+//! the same sender. SENDs from other senders may overtake it. Each sender's messages therefore enter the log in arrival
+//! order (INV-42).
 
 use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
 use super::append::PendingAck;
@@ -19,18 +21,18 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
-/// What became of an event at the dedup step.
+/// The result of checking a SEND against the dedup cache.
 enum DedupDecision {
-    /// Fresh: append it.
+    /// The SEND is new and can be appended.
     Append(AdmittedSend),
-    /// Memory cannot tell: look at this row.
+    /// The cache cannot decide. The dedup row with this key must be read.
     Load(AdmittedSend, Bytes),
-    /// Answered, attached to an entry in flight, or refused.
+    /// The SEND was acknowledged as a duplicate, attached to a SEND in flight, or rejected.
     Handled,
 }
 
 impl Channels {
-    /// Admits what is queued, as far as it may go. Returns the events handled.
+    /// Admits queued SENDs until the queue is empty or blocked, or a limit is reached. Returns the number handled.
     pub(super) fn admit_queue(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         let mut handled = 0;
         let mut queries = Vec::new();
@@ -49,7 +51,7 @@ impl Channels {
             };
             handled += 1;
             if event.deadline <= ctx.now.mono {
-                // Its owner has answered already; not storing it keeps the outcome definite.
+                // The owner has already reported a timeout to the sender, so the message should not be stored.
                 ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
                 continue;
             }
@@ -72,7 +74,7 @@ impl Channels {
                     channel.admission.defer(ctx, event);
                     continue;
                 }
-                // What was asked for is on its way; nothing overtakes the event that waits for it.
+                // The required data is being loaded. No other SEND may overtake this one.
                 SendDecision::Wait => {
                     self.slab[index as usize].admission.requeue(event);
                     break;
@@ -89,6 +91,7 @@ impl Channels {
         handled
     }
 
+    /// Computes the dedup key and payload hash of an authorized SEND.
     pub(super) fn prepare_send(&self, index: u32, event: Box<SendEvent>) -> AdmittedSend {
         let channel = &self.slab[index as usize];
         let log_id = (channel.slot.0, channel.channel_no().0);
@@ -98,7 +101,7 @@ impl Channels {
         AdmittedSend { event, key, payload_hash }
     }
 
-    /// Sends one event on, or parks it: on the load being gathered, or behind its sender's earlier ones.
+    /// Checks a SEND for duplicates, then passes it on or parks it. Adds any required disk lookup to `queries`.
     fn deduplicate(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, queries: &mut Vec<Query>) {
         match self.check_dedup(ctx, index, admitted) {
             DedupDecision::Append(admitted) => {
@@ -130,8 +133,9 @@ impl Channels {
         let commit_not_durable = channel.group.as_ref().is_some_and(|g| g.durable().index < g.hw());
         let commit_not_durable = ctx.mutate(Mutant::CommitTreatedAsDurable, commit_not_durable, false);
         if commit_not_durable {
-            // Others made entries committed that are not durable here, and memory may have forgotten their keys: the load has to
-            // see writes in flight, which one of index rows alone need not. This answer is not looked at.
+            // Other replicas committed entries that are not durable here yet, and their keys may have left the cache.
+            // The load must therefore see writes in flight, which is not guaranteed for a load of index rows only. This
+            // extra query forces it; its result is ignored.
             queries.push(Query::Get { family: Family::Raft, key: keys::dirty(channel.slot, &channel.key) });
         }
         let load_id = channel.admission.start_load();
@@ -169,7 +173,9 @@ impl Channels {
         DedupDecision::Load(admitted, row_key)
     }
 
-    /// A resend of what is already in the log: the stored id and seq, and nothing else happens (4.8.3).
+    /// Responds to a resend of a message in the log with the stored message ID and seq (semantics 4.8.3).
+    ///
+    /// The ack waits until that entry is committed. A resend with a different payload is rejected as a conflict.
     fn ack_duplicate(&mut self, ctx: &mut Ctx, index: u32, event: Box<SendEvent>, hash: u64, stored: DedupEntry) {
         if hash != stored.payload_hash {
             return ack_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
@@ -184,7 +190,9 @@ impl Channels {
         }
     }
 
-    /// Dedup rows were read; `None` = the store could not.
+    /// Handles loaded dedup rows and resumes the parked SENDs that are no longer blocked.
+    ///
+    /// `results` is `None` if the read failed. The SENDs that depend on it are then rejected.
     pub fn on_dedup_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -206,7 +214,7 @@ impl Channels {
         self.slab[index as usize].schedule(ctx, index);
     }
 
-    /// One parked event of which everything is known.
+    /// Resumes a parked SEND whose lookup has finished.
     fn resume_parked(&mut self, ctx: &mut Ctx, index: u32, parked: ParkedSend) {
         let ParkedSend { admitted, lookup } = parked;
         match (lookup, admitted.key) {
@@ -214,7 +222,8 @@ impl Channels {
                 self.intercept_and_accept(ctx, index, admitted)
             }
             (DedupLookup::InLog(stored), Some(key)) => {
-                // What is not committed may yet be cut off the log, and memory would not hear of that.
+                // Do not cache an uncommitted entry. It may still be truncated, and truncation does not update the
+                // cache.
                 let committed = stored.seq <= self.slab[index as usize].hw();
                 let committed = ctx.mutate(Mutant::UncommittedDedupKeyCached, committed, true);
                 if committed {
@@ -222,7 +231,7 @@ impl Channels {
                 } else {
                     self.dedup.remove_pending(key);
                 }
-                // Repetitions attached to this one meanwhile.
+                // Duplicates may have been attached while the SEND was parked.
                 let duplicates: Vec<_> = self.slab[index as usize].admission.take_duplicates(key).collect();
                 let hash = admitted.payload_hash;
                 self.ack_duplicate(ctx, index, admitted.event, hash, stored);
@@ -230,14 +239,18 @@ impl Channels {
                     self.ack_duplicate(ctx, index, event, hash, stored);
                 }
             }
-            // Unreadable, or its owner has answered already: a definite no is better than a late store.
+            // The row is unreadable or the SEND has timed out. A definite rejection is better than storing it late.
             _ => self.refuse_send(ctx, index, admitted, ReasonCode::SYSTEM_ERROR),
         }
     }
 
-    /// A message that is new, and is appended; or not, because there is no space for it, or too much waits for the disk.
+    /// Queues a new message for the next append, or for distribution if it is transient.
+    ///
+    /// Fails the SEND if an earlier SEND of its window attempt was not accepted. Rejects a message that must be stored
+    /// if disk space is low or the write queue is full.
     pub(super) fn accept_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend) {
-        // What would be refused anyway is not sent back to come again: each round would get rid of one SEND, and repeat all the others.
+        // Do not return `OutOfOrder` for a SEND that would be rejected anyway. Otherwise each attempt would complete
+        // only one SEND and resend all the others.
         if ctx.is_after_gap(&admitted.event)
             && (is_transient(ctx, &admitted.event) || !(ctx.space_low || ctx.is_write_queue_full()))
         {
@@ -260,7 +273,7 @@ impl Channels {
         self.refuse_send(ctx, index, admitted, reason);
     }
 
-    /// With its repetitions.
+    /// Rejects a SEND and the duplicates attached to it.
     pub(super) fn refuse_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, reason: ReasonCode) {
         self.fail_send(ctx, index, admitted, SendOutcome::Refused(reason));
     }
@@ -277,7 +290,8 @@ impl Channels {
         }
     }
 
-    /// Keeps a committed key in memory. When memory had to forget, all channels look on disk from now on.
+    /// Adds a committed key to the dedup cache. If this clears the cache's filter of evicted keys, all loaded channels
+    /// must check the disk on a cache miss from now on.
     pub(super) fn cache_dedup_key(&mut self, key: Fingerprint, stored: DedupEntry) {
         if self.dedup.commit(key, stored) {
             for (_, channel) in &mut self.slab {
@@ -295,7 +309,7 @@ fn is_transient(ctx: &Ctx, event: &SendEvent) -> bool {
 }
 
 impl Channel {
-    /// A transient message: acknowledged with seq 0 and handed on at once, never stored (semantics 4.7).
+    /// Acknowledges a transient message with seq 0 and queues it for distribution without storing it (semantics 4.7).
     fn accept_transient(&mut self, ctx: &mut Ctx, mut event: Box<SendEvent>) {
         let record = event.take_record(ctx.now.wall, ctx.steady_ms());
         let delivery = Delivery::from_send(self.key.clone(), record, &event);
@@ -308,7 +322,7 @@ impl Channel {
         self.request_flush(ctx, index);
     }
 
-    /// Appends at the end of the turn, with whatever else is ready by then.
+    /// Schedules an append for the end of the turn, so that all SENDs that are ready by then share one batch.
     pub(super) fn request_flush(&mut self, ctx: &mut Ctx, index: u32) {
         if !self.in_flush_list {
             self.in_flush_list = true;

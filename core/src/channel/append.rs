@@ -1,4 +1,5 @@
-//! The append: one proposal of everything that is ready; then commit, acks, distribution (semantics 4.10).
+//! Appends a channel's ready SENDs to its log as one Raft proposal. When the entries are committed, acknowledges them
+//! and queues them for distribution (semantics 4.10).
 
 use super::Channels;
 use super::admission::AdmittedSend;
@@ -17,7 +18,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// An entry that is being proposed, with what it will owe.
+/// A message in the proposal that is being built, with the SEND that it came from.
 #[derive(Clone, Debug)]
 pub(super) struct StagedEntry {
     pub record: Record,
@@ -26,7 +27,7 @@ pub(super) struct StagedEntry {
     pub payload_hash: u64,
 }
 
-/// What a committed entry owes.
+/// The data needed to acknowledge and distribute an appended entry once it is committed.
 #[derive(Clone, Debug)]
 struct UncommittedEntry {
     event: Box<SendEvent>,
@@ -35,16 +36,16 @@ struct UncommittedEntry {
     payload_hash: u64,
 }
 
-/// What this leader appended, and what waits for a commit.
+/// The leader's appended entries and acks that wait for a commit.
 #[repr(C)]
 #[derive(Clone, Debug, Default)]
 pub(super) struct AppendState {
-    /// The last entry; while it is not committed, an append is in flight.
+    /// Seq of the last entry that this leader appended, or 0. An append is in flight until that entry is committed.
     last_seq: u64,
-    /// The timestamp of the last message in the log, whoever gave it.
+    /// Timestamp of the last message in the log, which an earlier leader may have appended.
     last_timestamp_ms: u64,
     uncommitted: CommitWaiters<UncommittedEntry>,
-    /// Resends of entries that are in the log but not committed yet in this epoch.
+    /// Acks for resends of entries that are in the log but not yet committed in this epoch.
     duplicate_acks: Vec<PendingAck>,
 }
 
@@ -53,24 +54,26 @@ impl AppendState {
         self.last_seq
     }
 
-    /// This message is the last in the log.
+    /// Records the timestamp of `record`, which is now the last message in the log.
     pub const fn record_timestamp(&mut self, record: &Record) {
         self.last_timestamp_ms = record.timestamp_ms;
     }
 
-    /// The timestamp of the next message: the clock of the leader before may be ahead of this one (semantics 4.9.5).
+    /// Returns the timestamp for the next message (semantics 4.9.5).
+    ///
+    /// The previous leader's clock may be ahead of the local clock. If it is ahead by at most `CLOCK_SKEW_MAX_MS`, the
+    /// last timestamp is reused so that timestamps do not go backward.
     fn next_timestamp(&self, ctx: &Ctx) -> WallTime {
         let ahead_ms = self.last_timestamp_ms.saturating_sub(ctx.now.wall.0);
         let use_last_timestamp = !ctx.config.is_standalone() && (1..=limits::CLOCK_SKEW_MAX_MS).contains(&ahead_ms);
         if use_last_timestamp { WallTime(self.last_timestamp_ms) } else { ctx.now.wall }
     }
 
-    /// A leader begins.
+    /// Resets the state when this replica becomes the leader.
     pub const fn on_become_leader(&mut self) {
         self.last_seq = 0;
     }
 
-    /// Resends that wait.
     pub const fn duplicate_ack_count(&self) -> usize {
         self.duplicate_acks.len()
     }
@@ -79,19 +82,20 @@ impl AppendState {
         self.uncommitted.is_empty() && self.duplicate_acks.is_empty()
     }
 
-    /// The entry that a resend repeats is not committed yet.
+    /// Holds the ack for a resend until the original entry is committed.
     pub fn defer_duplicate_ack(&mut self, ack: PendingAck) {
         self.duplicate_acks.push(ack);
     }
 
-    /// An entry of this leader is in the log: its promise waits for the commit.
+    /// Holds the SEND of a newly appended entry until the entry is committed.
     pub fn await_commit(&mut self, channel: ChannelKey, epoch: Epoch, seq: u64, staged: StagedEntry) {
         let StagedEntry { record, event, key, payload_hash } = staged;
         let delivery = Arc::new(Delivery::from_send(channel, record, &event));
         self.uncommitted.push(epoch, seq, UncommittedEntry { event, key, delivery, payload_hash });
     }
 
-    /// This replica does not lead any more: what was promised to nobody yet is of unknown outcome.
+    /// Responds with `SendOutcome::Unknown` to every SEND that waits for a commit. Called when this replica loses
+    /// leadership.
     pub fn abandon(&mut self, ctx: &mut Ctx, dedup: &mut DedupCache) {
         self.duplicate_acks.drain(..).for_each(|ack| ack.send_unknown(ctx));
         if ctx.mutant(Mutant::PendingAckSurvivesLeadershipLoss) {
@@ -107,7 +111,8 @@ impl AppendState {
 }
 
 impl Channels {
-    /// End of the turn: one append per channel that has something to append and none in flight.
+    /// Runs at the end of a turn. Starts one append for each channel that has ready SENDs and no append in flight, then
+    /// flushes hook tasks and quiesced reads.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         for index in core::mem::take(&mut ctx.flush_channels) {
             let Some(channel) = self.slab.get_mut(index as usize) else {
@@ -126,7 +131,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         let Some(group) = channel.group.as_ref() else { return };
         if !channel.admission.has_ready() || !group.can_propose() {
-            // Its timer, or the next commit, tries again.
+            // The channel's timer or the next commit retries the append.
             return;
         }
         let (epoch, first_seq) = (group.epoch(), group.log().end().index + 1);
@@ -147,10 +152,10 @@ impl Channels {
         ctx.counters.appended_entries += count;
         self.slab[index as usize].append_state.last_seq = first_seq + count - 1;
         self.step(ctx, slots, index, Input::Propose { ctx: first_seq, batch });
-        assert!(self.staged.is_empty(), "a group that admits takes what is proposed");
+        assert!(self.staged.is_empty(), "Raft group did not append all proposed entries although can_propose() returned true");
     }
 
-    /// Everything up to the commit index is promised to its sender and handed to distribution.
+    /// Acknowledges all entries up to the high watermark and queues them for distribution.
     pub(super) fn commit(&mut self, ctx: &mut Ctx, index: u32) {
         let hw = self.slab[index as usize].hw();
         while let Some((seq, entry)) = self.slab[index as usize].append_state.uncommitted.pop_committed(hw) {
@@ -175,8 +180,8 @@ impl Channels {
             duplicate_acks.clear();
         }
         for ack in duplicate_acks {
-            // Earlier leaders appended what they repeat: this one's first commit commits all of it.
-            assert!(ack.seq <= hw, "a resend is acknowledged before what it repeats is committed");
+            // The original entries are from earlier leaders, so this leader's first commit covers all of them.
+            assert!(ack.seq <= hw, "duplicate SEND acknowledged before the original entry was committed");
             channel.directory.send_or_defer_ack(ctx, ack);
         }
         if channel.leading {
@@ -185,15 +190,16 @@ impl Channels {
     }
 }
 
-/// The promise of one committed entry, or of one answered by dedup.
+/// A successful SENDACK that has not been sent yet, for a new entry or for a duplicate.
 #[derive(Clone, Debug)]
 pub(super) struct PendingAck {
     conn: ConnRef,
-    /// The id that the SEND was given at decode.
+    /// The message ID assigned to the SEND when it was decoded. It differs from `message_id` for a duplicate.
     ack_id: i64,
     forward: Option<Forward>,
-    /// Its owner has answered after this.
+    /// The time after which the owner has already reported a timeout for the SEND.
     deadline: Instant,
+    /// The ID of the stored message.
     message_id: i64,
     seq: u64,
 }
@@ -214,13 +220,14 @@ impl PendingAck {
         self.deadline
     }
 
-    /// The ack leaves.
+    /// Sends the ack to the shard that owns the connection.
     pub fn send(self, ctx: &mut Ctx) {
         let Self { conn, ack_id, forward, message_id, seq, .. } = self;
         ctx.respond_to_send(conn, ack_id, forward, SendOutcome::Accepted { message_id, seq });
     }
 
-    /// Nobody will know here whether it may leave.
+    /// Responds with `SendOutcome::Unknown` instead, because this replica can no longer tell whether the ack may be
+    /// sent.
     pub fn send_unknown(self, ctx: &mut Ctx) {
         ctx.respond_to_send(self.conn, self.ack_id, self.forward, SendOutcome::Unknown);
     }

@@ -1,35 +1,44 @@
-//! A blocked Bloom filter over hashes of keys: one cache line per question.
+//! A blocked Bloom filter over 64-bit key hashes. Each lookup reads a single block the size of a cache line.
+//!
+//! The dedup cache uses it to track evicted keys.
 
 use alloc::vec::Vec;
 
-/// 512 bits.
+/// One 512-bit block, the size of a cache line.
 type Block = [u64; 8];
 const BLOCK_BITS: usize = 512;
+/// Number of bits set for each key.
 const PROBES: u32 = 7;
-/// Bits for each key when the filter is full: about one false yes in a hundred.
+/// Bits per key when the filter is full. This gives a false positive rate of about 1%.
 const BITS_PER_KEY: usize = 12;
 
-/// A set that forgets nothing until it is full, and then everything. A yes may be false, a no is certain.
+/// A fixed-size Bloom filter that clears itself when it is full.
+///
+/// Lookups can return false positives, but no false negatives for keys inserted since the last clear.
 #[derive(Clone, Debug)]
 pub struct BloomFilter {
-    /// Empty until the first key comes: most shards never need it.
+    /// Allocated on the first insert, because most shards never need the filter.
     blocks: Vec<Block>,
     blocks_max: usize,
+    /// Number of inserts since the filter was last cleared.
     key_count: usize,
 }
 
 impl BloomFilter {
+    /// Creates an empty filter that uses at most `bytes_max` bytes. The memory is allocated on the first insert.
     #[must_use]
     pub const fn new(bytes_max: usize) -> Self {
         Self { blocks: Vec::new(), blocks_max: bytes_max * 8 / BLOCK_BITS, key_count: 0 }
     }
 
+    /// Returns `true` if `key` may have been inserted since the filter was last cleared.
     #[must_use]
     pub fn contains(&self, key: u64) -> bool {
         !self.blocks.is_empty() && probes(key).all(|(word, bit)| self.blocks[self.block_index(key)][word] & bit != 0)
     }
 
-    /// True: there was no room, and all keys, this one too, are forgotten.
+    /// Inserts `key` and returns `false`. If the filter is full, clears it instead and returns `true`; `key` is then
+    /// not inserted.
     #[must_use]
     pub fn insert(&mut self, key: u64) -> bool {
         if self.key_count >= self.blocks_max * BLOCK_BITS / BITS_PER_KEY {
@@ -53,7 +62,9 @@ impl BloomFilter {
     }
 }
 
-/// The upper bits chose the block; the bits in it come from all of them.
+/// Returns the (word index, bit mask) pairs of `key` within its block.
+///
+/// The upper bits of `key` select the block, so the probes use a mix of all its bits.
 fn probes(key: u64) -> impl Iterator<Item = (usize, u64)> {
     let key = key.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let key = key ^ (key >> 32);
@@ -67,7 +78,7 @@ fn probes(key: u64) -> impl Iterator<Item = (usize, u64)> {
 mod tests {
     use super::*;
 
-    /// Well mixed keys.
+    /// Returns a well-mixed hash of `n`.
     fn key(n: u64) -> u64 {
         let mix = |x: u64| {
             (x ^ (x >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29).wrapping_mul(0xbf58_476d_1ce4_e5b9)
@@ -82,8 +93,8 @@ mod tests {
         assert!((0..n).all(|k| !filter.insert(key(k))));
         assert!((0..n).all(|k| filter.contains(key(k))));
         let false_positives = (n..2 * n).filter(|k| filter.contains(key(*k))).count() as u64;
-        assert!(false_positives < n / 30, "{false_positives} of {n}");
-        assert!(filter.insert(key(0)), "full");
+        assert!(false_positives < n / 30, "too many false positives: {false_positives} of {n}");
+        assert!(filter.insert(key(0)), "insert into a full filter must report that it was cleared");
         assert!((0..n).all(|k| !filter.contains(key(k))));
     }
 

@@ -1,4 +1,6 @@
-//! What a SEND passes at its channel's authority before it is appended (semantics 2.6, 4.6), in order. The first reason counts.
+//! The handler chain that authorizes a SEND at the channel authority before it is appended (semantics 2.6, 4.6).
+//!
+//! The stages run in order. The first stage that does not return `Continue` decides the result.
 
 use super::policy::{PolicyCache, SenderMetadata};
 use crate::ctx::Ctx;
@@ -8,35 +10,38 @@ use crate::mutants::Mutant;
 use crate::store::lists::ListKind;
 use wukong_proto::{ReasonCode, Text};
 
-/// What a stage decided.
+/// The result of one stage of the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StageResult {
+    /// The next stage decides.
     Continue,
-    /// It may be appended; no later stage is asked.
+    /// The SEND may be appended. Later stages are skipped.
     Allow,
+    /// The SEND is rejected with this reason.
     Reject(ReasonCode),
-    /// Something has to be read first.
+    /// The stage needs data that is not cached yet.
     NeedsData,
 }
 
-/// A SEND and what is known of its channel.
+/// The input of a stage: a SEND and the cached policy of its channel.
 pub(super) struct SendContext<'a> {
     pub key: &'a ChannelKey,
     pub from_uid: &'a Text,
-    /// From the server itself or a system account.
+    /// `true` if the sender is the server itself or a system account.
     pub is_system: bool,
     pub policy: &'a PolicyCache,
+    /// `true` if allow lists are enforced in all person channels (a server-wide setting).
     pub person_whitelist: bool,
     pub ctx: &'a Ctx,
 }
 
-/// A named step of the chain.
+/// A named stage of the chain.
 pub(super) struct Stage {
     pub name: &'static str,
     pub run: fn(&SendContext<'_>) -> StageResult,
 }
 
-/// The chain. What follows it is not a choice: dedup, append.
+/// The stages in the order in which they run. Deduplication and the append always follow and are not stages.
 pub(super) const CHANNEL_SEND_CHAIN: &[Stage] = &[
     Stage { name: "record", run: check_record_loaded },
     Stage { name: "flags", run: check_flags },
@@ -45,23 +50,24 @@ pub(super) const CHANNEL_SEND_CHAIN: &[Stage] = &[
     Stage { name: "sender", run: check_sender },
 ];
 
-/// Names of the stages, in order.
+/// Returns the names of the stages in the order in which they run.
 pub fn stage_names() -> impl Iterator<Item = &'static str> {
     CHANNEL_SEND_CHAIN.iter().map(|stage| stage.name)
 }
 
+/// Runs the chain and returns the first result other than `Continue`.
 pub(super) fn authorize(send: &SendContext<'_>) -> StageResult {
     let decision =
         CHANNEL_SEND_CHAIN.iter().map(|stage| (stage.run)(send)).find(|result| *result != StageResult::Continue);
     decision.unwrap_or(StageResult::Reject(ReasonCode::SYSTEM_ERROR))
 }
 
-/// The record is in memory.
+/// Requires the channel record to be cached.
 fn check_record_loaded(send: &SendContext<'_>) -> StageResult {
     if send.policy.is_loaded() { StageResult::Continue } else { StageResult::NeedsData }
 }
 
-/// Ban and disband hold for everyone (4.6.1).
+/// Rejects SENDs to a banned or disbanded channel, even from system accounts (semantics 4.6.1).
 fn check_flags(send: &SendContext<'_>) -> StageResult {
     let (rules, flags) = (kind::rules(send.key.kind), send.policy.flags());
     if rules.enforces_flags && flags.ban {
@@ -76,12 +82,14 @@ fn check_flags(send: &SendContext<'_>) -> StageResult {
     StageResult::Continue
 }
 
-/// The server and system accounts pass (4.6.2).
+/// Allows SENDs from the server and from system accounts (semantics 4.6.2).
 fn check_system(send: &SendContext<'_>) -> StageResult {
     if send.is_system { StageResult::Allow } else { StageResult::Continue }
 }
 
-/// A channel in which nobody else may speak (4.6.6). A person's own record is asked at their own authority.
+/// Rejects SENDs to a channel that has the `send_ban` flag (semantics 4.6.6).
+///
+/// Person channels are skipped, because a user's own send ban is checked at the user authority.
 fn check_send_ban(send: &SendContext<'_>) -> StageResult {
     if send.policy.flags().send_ban && kind::rules(send.key.kind).permission != SendPermission::Person {
         return StageResult::Reject(ReasonCode::SEND_BAN);
@@ -89,6 +97,7 @@ fn check_send_ban(send: &SendContext<'_>) -> StageResult {
     StageResult::Continue
 }
 
+/// Applies the send permission rule of the channel type.
 fn check_sender(send: &SendContext<'_>) -> StageResult {
     match kind::rules(send.key.kind).permission {
         SendPermission::Everyone => StageResult::Allow,
@@ -103,7 +112,8 @@ fn check_sender(send: &SendContext<'_>) -> StageResult {
     }
 }
 
-/// The members rule (4.6.3).
+/// Requires the sender to be a member, not on the deny list, and on the allow list unless that is empty (semantics
+/// 4.6.3).
 fn check_member(send: &SendContext<'_>) -> StageResult {
     if !send.policy.exists() {
         let requires_record = kind::rules(send.key.kind).requires_record;
@@ -128,7 +138,7 @@ fn check_member(send: &SendContext<'_>) -> StageResult {
     }
 }
 
-/// The lists of who is written to (4.6.4).
+/// Checks the sender against the recipient's deny list and allow list in a person channel (semantics 4.6.4).
 fn check_contact(send: &SendContext<'_>) -> StageResult {
     let Some((a, b)) = kind::pair(send.key) else { return StageResult::Reject(ReasonCode::CHANNEL_ID_ERROR) };
     let (party, recipient) = if a == &**send.from_uid { (0, b) } else { (1, a) };
@@ -140,7 +150,7 @@ fn check_contact(send: &SendContext<'_>) -> StageResult {
     }
     let contact = send.policy.contact(party).filter(|p| p.cache_version == send.ctx.contact_version(recipient));
     let contact = send.ctx.mutate(Mutant::ContactCacheNotInvalidated, contact, send.policy.contact(party));
-    // Nobody has to be on their own list to write notes to themselves.
+    // Users can message themselves without being on their own allow list.
     let whitelist_only = contact.is_some_and(|p| p.whitelist_only) && a != b;
     let whitelist_only = send.ctx.mutate(
         Mutant::WhitelistOnlyNeedsGlobalSetting,

@@ -1,4 +1,6 @@
-//! Questions of person channels about the lists of who is written to, answered where that person's slot is (semantics 4.6.4).
+//! Serves contact checks: looks up a sender in the recipient's deny list and allow list (semantics 4.6.4).
+//!
+//! A person channel sends the request to the leader of the recipient's slot, which stores these lists.
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::channel::person_key;
@@ -12,14 +14,16 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+/// A contact check that waits for a load.
 #[derive(Clone, Debug)]
 struct PendingCheck {
     request: Box<ContactCheckRequest>,
-    /// The record, once it was read.
+    /// The recipient's channel record. `None` during the first load, which reads it. The second load reads the list
+    /// entries.
     record: Option<ChannelRecord>,
 }
 
-/// Questions whose rows are being read.
+/// The contact checks of one shard that wait for rows to be loaded.
 #[derive(Clone, Debug, Default)]
 pub struct ContactChecks {
     in_flight: BTreeMap<u64, PendingCheck>,
@@ -35,20 +39,24 @@ fn respond(ctx: &mut Ctx, request: &ContactCheckRequest, metadata: ContactMetada
 }
 
 impl ContactChecks {
-    /// Questions that are not answered.
+    /// Returns the number of checks in flight.
     #[must_use]
     pub fn len(&self) -> usize {
         self.in_flight.len()
     }
 
+    /// Returns `true` if no check is in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }
 
+    /// Starts a contact check by loading the recipient's channel record.
+    ///
+    /// Responds with `retry_later` if this shard is not serving as the leader of the recipient's slot.
     pub fn on_request(&mut self, ctx: &mut Ctx, slots: &Slots, request: Box<ContactCheckRequest>) {
         let slot = slot_of(&request.recipient, ctx.config.slots);
-        // Before it serves, changes that were committed may not be applied.
+        // Until the slot leader is serving, it may not have applied all committed changes.
         if !slots.leads(slot) {
             return respond(ctx, &request, ContactMetadata { retry_later: true, ..ContactMetadata::default() });
         }
@@ -63,7 +71,9 @@ impl ContactChecks {
         ctx.load(LoadWaiter::ContactCheck(load_id), queries);
     }
 
-    /// Rows were read; `None` = the store could not.
+    /// Handles loaded rows: continues from the record to the list entries, or responds to the request.
+    ///
+    /// `results` is `None` if the read failed. The response then has `unreadable` set.
     pub fn on_loaded(&mut self, ctx: &mut Ctx, load_id: u64, results: Option<Vec<QueryResult>>) {
         let Some(PendingCheck { request, record }) = self.in_flight.remove(&load_id) else { return };
         let unreadable = ContactMetadata { unreadable: true, ..ContactMetadata::default() };
@@ -79,7 +89,7 @@ impl ContactChecks {
             return respond(ctx, &request, metadata);
         }
         match rows[0].as_ref().map(ChannelRecord::decode) {
-            // Most people have no lists.
+            // Most users have no record and therefore no lists.
             None => respond(ctx, &request, ContactMetadata::default()),
             Some(Err(_)) => respond(ctx, &request, unreadable),
             Some(Ok(record)) => {

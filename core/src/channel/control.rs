@@ -1,5 +1,7 @@
-//! What the slot's leader sees to for its channels: the first assignment, a new epoch when a leader is lost, the fence round, and
-//! that the channel is led where its slot is (cluster-and-raft 4.18).
+//! The slot leader's management of its channels (cluster-and-raft 4.18).
+//!
+//! The slot leader creates a channel's first assignment, starts a new epoch when the channel's leader is lost, and runs
+//! the fence round that elects the next one. It also moves channel leadership to its own node.
 
 use super::open_limiter::OpenState;
 use super::{Channel, Channels, Phase};
@@ -21,30 +23,30 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// What the slot's tables say of a channel, as far as this replica has to know.
+/// The channel's assignment, as cached from the slot's tables.
 #[derive(Clone, Debug)]
 enum AssignmentState {
-    /// Nobody asked.
+    /// The assignment has not been requested.
     Unknown,
     Loading,
-    /// The assignment as applied, if there is one.
+    /// The applied assignment, or `None` if the channel has none.
     Loaded(Option<Arc<Assignment>>),
 }
 
-/// What the slot's leader knows of a channel, and does about it.
+/// The slot leader's state for managing one channel.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub(super) struct ControlState {
-    /// Somebody on this node wants it served: the slot's leader, which this is, has to see to that.
+    /// `true` if this shard leads the slot and must ensure that the channel has a leader.
     managed: bool,
-    /// The slot did not take its first assignment: the timer proposes it again.
+    /// `true` if the slot did not accept the assignment proposal. The channel's timer retries it.
     retry_proposal: bool,
-    /// It is wanted only for what it may owe: if it turns out to be deleted, that is no reason to make it anew.
+    /// `true` if the channel is managed only to finish pending work. It is not created if it is missing or deleted.
     only_if_exists: bool,
     assignment: AssignmentState,
-    /// Only with several voters.
+    /// Runs elections and handovers. Only channels with several replicas need one.
     controller: Option<Box<Controller>>,
-    /// Calls that want the channel deleted: their homes and numbers.
+    /// Reply addresses (shard and call ID) of the API calls that wait for the channel to be deleted.
     delete_requests: Vec<Address<u64>>,
 }
 
@@ -66,17 +68,17 @@ impl ControlState {
         self.managed
     }
 
-    /// Somebody wants it served: what the slot's tables say is being read.
+    /// Marks the channel as managed. The caller starts loading its assignment.
     pub fn start_managing(&mut self) {
         (self.managed, self.only_if_exists, self.assignment) = (true, false, AssignmentState::Loading);
     }
 
-    /// One more wants it served, and for more than what it may owe.
+    /// Allows the channel to be created if it does not exist.
     pub const fn allow_create(&mut self) {
         self.only_if_exists = false;
     }
 
-    /// Nobody wants it served any more, or it is for others to see to that.
+    /// Stops managing the channel, because it is no longer needed or the slot has another leader.
     pub fn stop_managing(&mut self) {
         (self.managed, self.assignment) = (false, AssignmentState::Unknown);
     }
@@ -85,7 +87,7 @@ impl ControlState {
         self.assignment = AssignmentState::Loaded(assignment.map(Arc::new));
     }
 
-    /// The slot's tables do not have it.
+    /// Returns `true` if the slot's tables were read and have no assignment for the channel.
     pub const fn is_unassigned(&self) -> bool {
         matches!(self.assignment, AssignmentState::Loaded(None))
     }
@@ -98,7 +100,7 @@ impl ControlState {
         self.controller.as_deref_mut()
     }
 
-    /// The one that looks after this generation.
+    /// Returns the controller if it manages `generation`.
     pub fn controller_for(&mut self, generation: u64) -> Option<&mut Controller> {
         self.controller().filter(|c| c.assignment.generation == generation)
     }
@@ -107,12 +109,12 @@ impl ControlState {
         self.controller = None;
     }
 
-    /// When the controller has something to do.
+    /// Returns the controller's next deadline, or `Instant::NEVER` if there is no controller.
     pub fn deadline(&self) -> Instant {
         self.controller.as_ref().map_or(Instant::NEVER, |c| c.deadline())
     }
 
-    /// A call wants the channel deleted.
+    /// Registers an API call that waits for the channel to be deleted.
     pub fn add_delete_request(&mut self, reply_to: Address<u64>) {
         self.delete_requests.push(reply_to);
     }
@@ -129,7 +131,9 @@ impl ControlState {
 }
 
 impl Channels {
-    /// Head row and slot rows are known, and somebody wants the channel served: sees to it that it has a leader.
+    /// Takes the next step toward giving a managed channel a leader, or toward deleting it if that was requested.
+    ///
+    /// Does nothing until the head row and the assignment are loaded.
     pub(super) fn reconcile(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         let waiting_to_open = channel.open_state == OpenState::Waiting;
@@ -139,7 +143,7 @@ impl Channels {
         let AssignmentState::Loaded(assignment) = channel.control.assignment.clone() else { return };
         let local = ctx.replica();
         let (key, slot, activation) = (channel.key.clone(), channel.slot, channel.activation);
-        // A deletion that came with a snapshot of the slot has ended nothing yet.
+        // A deletion that arrived in a slot snapshot has not ended the local generation yet.
         self.mark_stale(ctx, index, assignment.as_ref().map_or(0, |a| a.last_stale_generation()));
         let channel = &mut self.slab[index as usize];
         let assignment = assignment.filter(|a| !a.deleted);
@@ -170,14 +174,15 @@ impl Channels {
         if !slots.is_redirecting_sends(slot) {
             return self.stop(ctx, index, None);
         }
-        // A transfer is under way. Whether it succeeds or not, the replica will be needed.
+        // The slot's leadership is being transferred. Do not stop the replica: it is needed whether or not the transfer
+        // succeeds.
         let channel = &mut self.slab[index as usize];
         channel.control.retry_proposal = true;
         channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::FORWARD_BACKOFF);
         channel.arm(ctx, index);
     }
 
-    /// Proposes again what a slot in transfer did not take.
+    /// Retries a proposal that the slot did not accept during a leadership transfer.
     pub(super) fn retry_reconcile(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let control = &mut self.slab[index as usize].control;
         if core::mem::take(&mut control.retry_proposal) && control.controller.is_none() {
@@ -185,9 +190,10 @@ impl Channels {
         }
     }
 
-    /// The slot answered a proposal.
+    /// Handles the outcome of an assignment command that was proposed to the slot.
     pub fn on_assigned(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, activation: u64, outcome: Outcome) {
-        // Who is not looked after any more was proposed for by a leader of the slot that was: others go on from the record.
+        // If the channel is no longer managed, the slot lost leadership after the proposal. The new slot leader
+        // continues from the stored assignment.
         let Some(channel) = self.get(index, activation).filter(|c| c.control.managed) else { return };
         match outcome {
             Outcome::Assigned { assignment, stale } => {
@@ -200,7 +206,7 @@ impl Channels {
                     _ => self.reconcile(ctx, slots, index),
                 }
             }
-            // The controller asks again; who has none is loaded again.
+            // The controller retries the proposal. A channel without a controller is stopped below and reloaded later.
             Outcome::Unknown if channel.control.controller.is_some() => {}
             Outcome::Done
             | Outcome::ListEdited { .. }
@@ -232,7 +238,8 @@ impl Channels {
         }
     }
 
-    /// This node leads the slot: it looks after the channel from now on.
+    /// Creates the channel's controller, and starts an election if the assigned leader is gone. This node must lead the
+    /// slot.
     pub(super) fn start_controller(
         &mut self,
         ctx: &mut Ctx,
@@ -246,7 +253,8 @@ impl Channels {
         let mut controller = Controller::new(ctx.now.mono, Arc::clone(&assignment), None);
         controller.preferred = Some(local);
         let leader_alive = assignment.leader.is_none_or(|(replica, incarnation)| {
-            // Whoever led in this process and is not in memory has settled.
+            // If this process was the leader and evicted the channel, the channel was quiesced and can resume its
+            // epoch.
             ctx.is_running(replica, incarnation)
                 && (replica != local || channel.leading || can_resume || channel.head.row().epoch < assignment.epoch)
         });
@@ -259,7 +267,7 @@ impl Channels {
         self.drive_controller(ctx, slots, index);
     }
 
-    /// Carries out what the controller wants.
+    /// Executes the controller's pending actions and rearms the channel's timer.
     pub(super) fn drive_controller(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         loop {
             let channel = &mut self.slab[index as usize];
@@ -270,7 +278,7 @@ impl Channels {
             match step {
                 ControllerAction::Propose(command) => {
                     let waiter = SlotWaiter::Channel { index, activation: channel.activation };
-                    // If the slot does not take it, the controller's timer proposes it again.
+                    // If the slot does not accept the proposal, the controller's timer retries it.
                     slots.propose(ctx, slot, Command::Assign { channel: key, command }, waiter);
                 }
                 ControllerAction::Fence { to, epoch } => {
@@ -295,7 +303,7 @@ impl Channels {
         self.slab[index as usize].arm(ctx, index);
     }
 
-    /// The leader of a channel reports to the leader of its slot.
+    /// Handles a report that a channel's leader sent to the slot leader.
     pub fn on_report(
         &mut self,
         ctx: &mut Ctx,
@@ -305,7 +313,8 @@ impl Channels {
         from: Replica,
         report: Report,
     ) {
-        // It may have debts that only the slot's leader can record, or messages whose readers only that one knows.
+        // A remote leader may have hook tasks that only the slot leader can record, or messages whose recipients only
+        // the slot leader knows.
         if from != ctx.replica() {
             self.ensure_leader_if_exists(ctx, slots, key);
         }
@@ -323,7 +332,7 @@ impl Channels {
         self.drive_controller(ctx, slots, index);
     }
 
-    /// The controller's time has come.
+    /// Ticks the controller if its deadline has passed.
     pub(super) fn on_control_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let now = ctx.now.mono;
         let channel = &mut self.slab[index as usize];
@@ -331,7 +340,7 @@ impl Channels {
         if let Some(controller) = channel.control.controller.as_mut().filter(|controller| controller.deadline() <= now)
         {
             controller.on_tick(now);
-            // A proposal to elect may have been lost with an office of the slot.
+            // An election proposal may have been lost when the slot's leadership changed.
             if is_leader_lost(ctx, slots, slot, controller) {
                 controller.elect(now);
             }
@@ -339,8 +348,9 @@ impl Channels {
         }
     }
 
-    /// Links came or went: channels that are looked after here, and whose leader does not run, get another one. Fencing makes a
-    /// false alarm harmless.
+    /// Starts an election for each managed channel whose leader is lost. Called when links go up or down.
+    ///
+    /// A false alarm is harmless because the old leader is fenced.
     pub fn replace_lost_leaders(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let has_lost_leader =
             |ch: &Channel| ch.control.controller.as_ref().is_some_and(|c| is_leader_lost(ctx, slots, ch.slot, c));
@@ -358,7 +368,7 @@ impl Channels {
         self.by_key.get(key).is_some_and(|index| self.slab[*index as usize].control.managed)
     }
 
-    /// Like [`Self::want`], for a channel that nobody has asked for: one that is deleted stays so.
+    /// Like `ensure_leader`, but does not create a channel that is missing or deleted. Used for background work.
     pub(super) fn ensure_leader_if_exists(
         &mut self,
         ctx: &mut Ctx,
@@ -373,7 +383,9 @@ impl Channels {
         Some(index)
     }
 
-    /// A member of this slot, which is led here, has something else of a channel than this node: its leader serves it again.
+    /// Wakes a channel so that its leader repairs the replica `member`, whose state differs from the local one.
+    ///
+    /// Does nothing unless this shard leads the channel's slot.
     pub fn wake_for_repair(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, member: Replica) {
         let Some(index) = self.ensure_leader_if_exists(ctx, slots, key) else { return };
         let channel = &mut self.slab[index as usize];
@@ -381,14 +393,14 @@ impl Channels {
         if channel.leading {
             return self.step(ctx, slots, index, Input::WakeForRepair(member));
         }
-        // Whoever begins to lead calls all; who leads elsewhere is asked to hand over, which calls them too.
+        // A new leader contacts all replicas. If the leader is remote, request a handover, which has the same effect.
         if let Some(controller) = channel.control.controller.as_mut() {
             request_local_leader(ctx, controller);
             self.drive_controller(ctx, slots, index);
         }
     }
 
-    /// The slot is led elsewhere from now on: others look after its channels.
+    /// Stops managing the channels of `slot`, which this shard no longer leads, and fails their waiting requests.
     pub fn on_slot_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.remove_slot_streams(ctx, slot);
         self.dirty_queue.retain(|task| ctx.leader_for_key(&task.channel().id).slot != slot);
@@ -400,12 +412,12 @@ impl Channels {
             channel.control.stop_managing();
             channel.open_state = OpenState::Idle;
             self.open_limiter.remove((index, channel.activation));
-            // The next leader of the slot may find it in its log, or not.
+            // The deletion may or may not be in the next slot leader's log.
             channel.control.finish_delete_requests(ctx, Err(Refusal::Timeout));
-            // Also where it is still led: its lists may change elsewhere from now on.
+            // Do this even if the channel is still led here, because its lists can now change on another node.
             channel.admission.refuse_all(ctx, &mut self.dedup, None);
             if !channel.leading {
-                // News of streams: no message is here before this replica leads.
+                // These are only stream events. Messages are not queued until this replica leads.
                 ctx.counters.events_dropped += channel.outgoing.len() as u64;
                 channel.outgoing.clear();
                 self.fail_reads(ctx, index);
@@ -414,14 +426,17 @@ impl Channels {
     }
 }
 
-/// Whether the process that the record names as leader is not this one, and none that a link is open to; or it is, and stands still.
+/// Returns `true` if the assigned leader is unresponsive, or its process is neither this one nor a connected peer.
 fn is_leader_lost(ctx: &Ctx, slots: &Slots, slot: SlotId, controller: &Controller) -> bool {
     let is_lost =
         |(replica, incarnation)| !ctx.is_running(replica, incarnation) || slots.is_unresponsive(ctx, slot, replica);
     controller.assignment.leader.is_some_and(is_lost)
 }
 
-/// A channel is led where its slot is. Said again whenever the record names somebody else: a fence round elects whoever has most.
+/// Asks the controller to move the channel's leadership to this node, which leads the slot.
+///
+/// Called whenever the assignment names another leader, because a fence round elects the most up-to-date replica, which
+/// may be remote.
 fn request_local_leader(ctx: &Ctx, controller: &mut Controller) {
     let (local, assignment) = (ctx.replica(), &controller.assignment);
     if controller.desired.is_none()

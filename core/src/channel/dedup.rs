@@ -1,6 +1,8 @@
-//! Recent message keys: those of entries that are not committed yet, and an LRU of committed ones (semantics 4.8,
-//! decisions D1). Keys that fell out of the LRU leave a trace in a filter; of a channel that was created here, a key
-//! that is in none of the three is not in the log. For all others its row on disk decides.
+//! An in-memory cache of recent dedup keys, shared by the channels of a shard (semantics 4.8, decisions D1).
+//!
+//! The cache has three parts: the keys of uncommitted SENDs, an LRU of committed keys, and a Bloom filter of the keys
+//! evicted from the LRU. If the cache has seen a channel's whole log, a key that is in none of the three is not in the
+//! log. In all other cases a cache miss requires reading the dedup row from disk.
 
 use super::bloom::BloomFilter;
 use crate::limits;
@@ -8,29 +10,37 @@ use crate::map::{Map, hasher};
 use core::hash::{BuildHasher, Hasher};
 use slab::Slab;
 
-/// (channel, sender, client_msg_no) in 128 bits. The lower half is keyed, so that clients cannot make two equal; the upper half
-/// is the same in every process, so that what the filter answers does not depend on a seed.
+/// A 128-bit hash of (channel, sender, `client_msg_no`).
+///
+/// The lower half uses a random seed, so that clients cannot construct collisions. The upper half is the same in every
+/// process, so that the Bloom filter's results do not depend on a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Fingerprint(u128);
 
-/// Where the message with a key is.
+/// The stored message that a dedup key refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DedupEntry {
+    /// The position of the message in the channel's log.
     pub seq: u64,
+    /// The ID of the stored message, which is also returned to resends.
     pub message_id: i64,
+    /// Hash of the payload. A resend with a different hash is a conflict.
     pub payload_hash: u64,
 }
 
-/// What memory knows of a key.
+/// The state of a key in the dedup cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
-    /// In a queue or an append in flight.
+    /// The SEND is queued or its append is in flight.
     Pending {
+        /// Hash of the payload of the pending SEND.
         payload_hash: u64,
     },
+    /// The message is committed.
     Committed(DedupEntry),
 }
 
+/// A node of the doubly linked LRU list. `newer` and `older` are slab indexes, or `NONE` at the ends.
 #[derive(Clone, Debug)]
 struct LruNode {
     key: Fingerprint,
@@ -40,26 +50,33 @@ struct LruNode {
 }
 
 const NONE: u32 = u32::MAX;
-/// Memory of one committed key, map entry included.
+/// Estimated memory per committed key, including its map entry.
 const NODE_BYTES: usize = 112;
-/// Share of the memory that the filter adds.
+/// The Bloom filter uses `1 / FILTER_DIVISOR` of the LRU's memory budget, in addition to that budget.
 const FILTER_DIVISOR: usize = 4;
 
-/// See the module.
+/// A shard's cache of the dedup keys of pending and recently committed messages.
 #[derive(Clone, Debug)]
 pub struct DedupCache {
+    /// The hashers for the upper (fixed seed) and lower (random seed) half of a fingerprint.
     hashers: [foldhash::fast::FixedState; 2],
+    /// The payload hash of each pending key.
     pending: Map<Fingerprint, u64>,
+    /// The index in `nodes` of each committed key.
     map: Map<Fingerprint, u32>,
     nodes: Slab<LruNode>,
     newest: u32,
     oldest: u32,
     nodes_max: usize,
-    /// Keys that fell out of the LRU since the filter was last emptied.
+    /// Keys evicted from the LRU since the filter was last cleared.
     evicted: BloomFilter,
 }
 
 impl DedupCache {
+    /// Creates an empty cache. `seeds` are random hash seeds.
+    ///
+    /// The LRU uses about `bytes_max` bytes, capped at 16 times `limits::DEDUP_BYTES_MAX`. The Bloom filter adds a
+    /// quarter of that.
     #[must_use]
     pub fn new(seeds: [u64; 2], bytes_max: usize) -> Self {
         Self {
@@ -74,7 +91,7 @@ impl DedupCache {
         }
     }
 
-    /// `channel` = (slot, channel number), unique in this store.
+    /// Computes the dedup key of a message. `channel` is (slot, channel number), which is unique within this store.
     #[must_use]
     pub fn fingerprint(
         &self,
@@ -95,6 +112,7 @@ impl DedupCache {
         Fingerprint((u128::from(hash_with(&self.hashers[0])) << 64) | u128::from(hash_with(&self.hashers[1])))
     }
 
+    /// Looks up `key` and, if it is committed, marks it as most recently used. Returns `None` on a cache miss.
     #[must_use]
     pub fn get(&mut self, key: Fingerprint) -> Option<KeyState> {
         if let Some(hash) = self.pending.get(&key) {
@@ -106,30 +124,35 @@ impl DedupCache {
         Some(KeyState::Committed(self.nodes[node_index as usize].entry))
     }
 
-    /// The key is in a queue from now on.
+    /// Marks `key` as belonging to a SEND that is not committed yet.
     pub fn insert_pending(&mut self, key: Fingerprint, payload_hash: u64) {
         self.pending.insert(key, payload_hash);
     }
 
-    /// Keys that are in a queue.
+    /// Returns the number of keys whose SENDs are not committed yet.
     #[must_use]
     pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    /// The entry will not be appended.
+    /// Removes a pending key, for example because its SEND was rejected.
     pub fn remove_pending(&mut self, key: Fingerprint) {
         self.pending.remove(&key);
     }
 
-    /// Whether the key may have been here and fallen out. A no is certain until [`Self::commit`] says that it forgot.
+    /// Returns `true` if `key` may have been evicted from the LRU.
+    ///
+    /// A `false` result only covers evictions since [`Self::commit`] last returned `true`.
     #[must_use]
     pub fn maybe_evicted(&self, key: Fingerprint) -> bool {
         self.evicted.contains((key.0 >> 64) as u64)
     }
 
-    /// The entry is committed, or was found on disk. True: the traces of evicted keys are gone, so from now on memory holds
-    /// all keys of no channel that has any.
+    /// Caches a key whose entry was just committed or was found on disk, evicting the least recently used keys if
+    /// necessary.
+    ///
+    /// Returns `true` if the filter of evicted keys was full and has been cleared. After that, a cache miss no longer
+    /// proves that a key is absent from any existing log.
     #[must_use]
     pub fn commit(&mut self, key: Fingerprint, entry: DedupEntry) -> bool {
         self.pending.remove(&key);

@@ -1,8 +1,10 @@
-//! A channel that is deleted, and made anew (cluster-and-raft 4.18, S80).
+//! Channel deletion, which ends the channel's current generation (cluster-and-raft 4.18, S80). A channel that is
+//! created again gets a new generation.
 //!
-//! The slot's leader deletes by a fence round that nobody wins: once a quorum promised the next epoch, nothing more is committed,
-//! and only then the record says that the generation is over. Every node applies that entry of the slot's log, and ends what it
-//! has. One that was away hears of it by the slot's log, too, or from a replica of a newer generation.
+//! The slot leader runs a fence round without electing a leader. Once a quorum has promised the next epoch, no more
+//! entries can be committed, and only then is the assignment marked as deleted. Every node applies that entry of the
+//! slot's log and removes its replica. A node that was offline learns of the deletion from the slot's log or from a
+//! replica of a newer generation.
 
 use super::purge::ObsoleteLog;
 use super::{Channel, Channels, Phase};
@@ -20,7 +22,10 @@ use crate::tables::assignment::AssignCommand;
 use alloc::sync::Arc;
 
 impl Channels {
-    /// A call wants the channel deleted.
+    /// Starts deleting a channel for an API call, and responds to `reply_to` when the deletion finishes.
+    ///
+    /// Responds with `Refusal::Busy` if this shard does not lead the slot, or the channel is stopped or cannot be
+    /// loaded.
     pub fn on_delete_request(&mut self, ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<u64>, key: &ChannelKey) {
         let is_slot_leader = slots.leads(slot_of(&key.id, ctx.config.slots));
         let index = if is_slot_leader { self.ensure_leader(ctx, slots, key) } else { None };
@@ -33,7 +38,8 @@ impl Channels {
         self.reconcile(ctx, slots, index);
     }
 
-    /// What the slot's tables say is known, and the channel has to go.
+    /// Takes the next step in deleting the channel. `assignment` is `None` if the channel is missing or already
+    /// deleted.
     pub(super) fn reconcile_deletion(
         &mut self,
         ctx: &mut Ctx,
@@ -44,7 +50,7 @@ impl Channels {
         let Some(assignment) = assignment else { return self.on_no_assignment(ctx, slots, index) };
         let channel = &mut self.slab[index as usize];
         if assignment.voters == [ctx.replica()] && assignment.voters_out.is_empty() {
-            // Its own entry is the fence: what is applied here ends the only replica.
+            // With a single voter no fence round is needed: applying this command ends the only replica.
             let last_seq = channel.last_seq().max(channel.head.row().end.index);
             let command = AssignCommand::Delete { generation: assignment.generation, last_seq };
             let (slot, channel, waiter) = (channel.slot, channel.key.clone(), channel.waiter(index));
@@ -62,30 +68,31 @@ impl Channels {
         self.drive_controller(ctx, slots, index);
     }
 
-    /// The slot's record says that there is no such channel.
+    /// Handles a channel that has no assignment or a deleted one, and completes its delete requests.
     pub(super) fn on_no_assignment(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         channel.control.drop_controller();
         channel.control.finish_delete_requests(ctx, Ok(()));
         if !channel.admission.has_queued() && !channel.read_queue.has_waiting() {
-            // News of streams that came meanwhile: nobody will lead the channel and hand them on.
+            // Drop the stream events that arrived in the meantime, because there will be no leader to distribute them.
             ctx.counters.events_dropped += channel.outgoing.len() as u64;
             channel.outgoing.clear();
             channel.control.stop_managing();
             return channel.arm(ctx, index);
         }
-        // Somebody waits for what comes next.
+        // SENDs or reads are waiting, so continue with the next generation.
         self.reconcile(ctx, slots, index);
     }
 
-    /// The slot applied that generations up to this one are over: what this node has of them goes.
+    /// Removes the local data of the channel's generations up to and including `generation`. Called when the slot
+    /// applies a deletion.
     pub fn on_delete_applied(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64) {
-        // Without room it stays until somebody looks at it: whoever does learns first that it is void.
+        // If the channel cannot be loaded now, its data stays on disk. The next load sees that the generation is stale.
         let Some(index) = self.ensure_loaded(ctx, slots, key) else { return };
         self.mark_stale(ctx, index, generation);
     }
 
-    /// Generations up to this one are over.
+    /// Marks generations up to and including `generation` as deleted, and ends the running one if it is among them.
     pub(super) fn mark_stale(&mut self, ctx: &mut Ctx, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
         channel.head.mark_stale(generation);
@@ -102,7 +109,7 @@ impl Channels {
         }
     }
 
-    /// The log in memory is nobody's any more: promises are refused, and its rows go.
+    /// Ends the current generation: steps down, fails pending acks, drops the Raft group and deletes the log's rows.
     pub(super) fn end_generation(&mut self, ctx: &mut Ctx, index: u32) {
         self.step_down(ctx, index);
         let replica_instance = self.next_activation;
@@ -117,7 +124,7 @@ impl Channels {
         }
     }
 
-    /// The rows of a log that no head row names any more.
+    /// Marks a log that no head row refers to as obsolete, and schedules the deletion of its rows.
     fn mark_log_obsolete(&mut self, ctx: &mut Ctx, slot: crate::ids::SlotId, old_head: ChannelHead) {
         ctx.batch().put(Family::Raft, &keys::obsolete_log(slot, old_head.channel_no), &[]);
         ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);

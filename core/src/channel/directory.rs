@@ -1,5 +1,7 @@
-//! The membership rows of a person channel's participants: a first SENDACK waits until both see the conversation (semantics 6.2.8,
-//! INV-34).
+//! Creates the membership rows of a channel's participants, such as the two users of a person channel.
+//!
+//! SENDACKs are held until these rows are committed, so that all participants already see the conversation when the
+//! first message is acknowledged (semantics 6.2.8, INV-34).
 
 use super::append::PendingAck;
 use super::{Channel, Channels};
@@ -14,30 +16,31 @@ use alloc::collections::VecDeque;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// Whether both participants have their membership row.
+/// Whether all participants have their membership row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DirectoryState {
     Unknown,
+    /// The rows were requested, and `missing` of them are not confirmed yet.
     Waiting { missing: u8 },
     Ready,
 }
 
-/// See the module.
+/// Tracks the membership rows of a channel's participants, and holds SENDACKs until all rows exist.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     state: DirectoryState,
-    /// A bit for each participant whose row is asked for and not answered.
+    /// One bit for each participant whose row request is in flight.
     requested_mask: u8,
     pending_acks: VecDeque<PendingAck>,
-    /// When membership rows are asked for again.
+    /// When to request the missing rows again.
     retry_at: Instant,
-    /// Participants whose row is committed, while others are missing.
+    /// Participants whose row is committed. Only used while other rows are missing.
     recorded_uids: SmallVec<[Text; 2]>,
 }
 
 impl Directory {
-    /// Of a channel without participants nothing is ever missing.
+    /// Creates the directory of a channel. A channel without participants is ready immediately.
     pub fn new(key: &ChannelKey, person_whitelist: bool) -> Self {
         let state = if kind::participants(key, person_whitelist).next().is_some() {
             DirectoryState::Unknown
@@ -57,17 +60,16 @@ impl Directory {
         self.state == DirectoryState::Ready
     }
 
-    /// The slot's tables say that all rows are there.
+    /// Marks all rows as present. Called when the slot's tables have the `directory_ready` flag.
     pub const fn set_ready(&mut self) {
         self.state = DirectoryState::Ready;
     }
 
-    /// Acks that wait.
     pub fn pending_ack_count(&self) -> usize {
         self.pending_acks.len()
     }
 
-    /// An ack whose entry is committed: it leaves now, or once both participants see the conversation.
+    /// Sends the ack of a committed entry, or holds it until all membership rows exist.
     pub fn send_or_defer_ack(&mut self, ctx: &mut Ctx, ack: PendingAck) {
         if self.is_ready() {
             ack.send(ctx);
@@ -76,22 +78,23 @@ impl Directory {
         }
     }
 
-    /// When it has something to do.
+    /// Returns the time of the next retry, or `Instant::NEVER` if no rows are awaited.
     pub const fn deadline(&self) -> Instant {
         if matches!(self.state, DirectoryState::Waiting { .. }) { self.retry_at } else { Instant::NEVER }
     }
 
-    /// Time has passed. True: rows are to be asked for again.
+    /// Returns `true` if it is time to request the missing rows again.
     pub fn on_tick(&mut self, now: Instant) -> bool {
         let due = self.retry_at <= now;
         if due {
-            // Acks whose owners have answered by now are owed to nobody.
+            // Drop expired acks. Their owners have already reported a timeout.
             self.pending_acks.retain(|ack| ack.deadline() > now);
         }
         due
     }
 
-    /// Asks for the rows that are not known to exist. Repeated by the channel's timer, for those that were refused.
+    /// Requests the rows that are neither confirmed nor in flight. The channel's timer calls this again to retry
+    /// rejected requests.
     fn request_rows(&mut self, ctx: &mut Ctx, key: &ChannelKey, channel_ref: ChannelRef) {
         let mut missing = 0;
         for (position, uid) in kind::participants(key, ctx.config.person_whitelist).enumerate() {
@@ -113,7 +116,7 @@ impl Directory {
         self.retry_at = if missing > 0 { ctx.now.mono + limits::MEMBERSHIP_RETRY_INTERVAL } else { Instant::NEVER };
     }
 
-    /// A user's row is committed. True: it was the last one that was missing.
+    /// Records that the row of `uid` is committed. Returns `true` if it was the last missing row.
     fn on_row_recorded(&mut self, uid: &Text) -> bool {
         let DirectoryState::Waiting { missing } = &mut self.state else { return false };
         if self.recorded_uids.contains(uid) {
@@ -129,14 +132,14 @@ impl Directory {
         true
     }
 
-    /// This replica does not lead any more, and who leads next does not know whom it owes an ack: they hear that the outcome is unknown.
+    /// Responds with `SendOutcome::Unknown` for all held acks. Called on leadership loss, because the next leader does
+    /// not know about them.
     pub fn abandon(&mut self, ctx: &mut Ctx) {
         for ack in self.pending_acks.drain(..) {
             ack.send_unknown(ctx);
         }
     }
 
-    /// The acks that waited leave.
     fn send_pending_acks(&mut self, ctx: &mut Ctx) {
         while let Some(ack) = self.pending_acks.pop_front() {
             ack.send(ctx);
@@ -145,7 +148,9 @@ impl Directory {
 }
 
 impl Channels {
-    /// A user's membership row is committed, or may not be.
+    /// Handles the response to a membership row request, and sends the held acks once all rows exist.
+    ///
+    /// `recorded` is `true` if the row of `uid` is committed, and `false` if it may not be.
     pub fn on_membership(
         &mut self,
         ctx: &mut Ctx,
@@ -163,7 +168,7 @@ impl Channels {
         }
         if recorded && channel.directory.on_row_recorded(uid) {
             let (slot, key) = (channel.slot, channel.key.clone());
-            // Repeating the rows after a crash is harmless, so nobody waits for this.
+            // Do not wait for this command. If it is lost in a crash, the rows are requested again, which is harmless.
             slots.propose(ctx, slot, Command::SetDirectoryReady { channel: key }, SlotWaiter::NoWaiter);
             self.slab[index as usize].directory.send_pending_acks(ctx);
             self.check_open_done(ctx, slots, index);
@@ -172,7 +177,7 @@ impl Channels {
 }
 
 impl Channel {
-    /// Sees to it that the participants have their rows.
+    /// Requests the participants' membership rows unless they are known to exist.
     pub(super) fn ensure_directory(&mut self, ctx: &mut Ctx, index: u32) {
         if !self.directory.is_ready() {
             let channel_ref = self.to_ref(index);

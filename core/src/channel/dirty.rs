@@ -1,8 +1,11 @@
-//! Channels that may owe something when a slot gets a leader (cluster-and-raft 4.23). They are taken up at a pace, so that no SEND waits
-//! behind their elections.
+//! Activates a slot's dirty channels when the slot gets a new leader (cluster-and-raft 4.23).
 //!
-//! The leader's own dirty rows are not all of them: two of three voters commit a message, and the third may lead next. So it asks the
-//! other voters for theirs when it begins to lead, and each one again when it is linked anew.
+//! A dirty channel may have unfinished work, such as undistributed messages. In a cluster, activation is rate limited
+//! so that SENDs do not queue behind the elections of these channels.
+//!
+//! The leader's own dirty rows are not enough: two of three voters can commit a message, and the third can become the
+//! next leader. A new leader therefore requests the dirty lists of the other voters, and repeats the request whenever a
+//! voter reconnects.
 
 use super::Channels;
 use super::quiesced_read::voter_shard;
@@ -18,13 +21,15 @@ use crate::store::{QueryResult, keys};
 use crate::time::Instant;
 use alloc::vec::Vec;
 
-/// What waits for its turn.
+/// An item in the rate-limited activation queue.
 #[derive(Clone, Debug)]
 pub(super) enum DirtyTask {
+    /// A channel that is dirty on this node.
     Local(ChannelKey),
-    /// It is dirty at that voter.
+    /// A channel that is dirty on the given voter.
     Remote(ChannelKey, Replica),
-    /// The next page of that shard begins behind it. So a voter has no more than a page waiting here.
+    /// Requests the page of the given shard's dirty list that starts after this channel. Queuing the request limits
+    /// each voter to one page in the queue.
     NextPage(ChannelKey, ShardAddr),
 }
 
@@ -35,7 +40,8 @@ impl DirtyTask {
     }
 }
 
-/// This shard leads the slot, and asks those of its other voters that are linked.
+/// Requests the dirty list of `slot` from each other voter that is connected and passes `filter`. This shard must lead
+/// the slot.
 pub fn query_voters(ctx: &mut Ctx, slot: SlotId, filter: impl Fn(&Replica) -> bool) {
     if ctx.mutant(Mutant::OnlyLocalDirtyChannelsRecovered) {
         return;
@@ -47,13 +53,17 @@ pub fn query_voters(ctx: &mut Ctx, slot: SlotId, filter: impl Fn(&Replica) -> bo
     }
 }
 
-/// The leader of a slot asks. Rows tell, and no channel is loaded.
+/// Handles the slot leader's request for the page of the dirty list that follows `after` (`None` for the first page).
+///
+/// Only the dirty rows are read. No channel is loaded.
 pub fn on_request(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, after: Option<&ChannelKey>) {
     let page = dirty_page_query(ctx, slot, after.map(|key| keys::dirty(slot, key)).as_ref());
     ctx.load(LoadWaiter::DirtyForLeader(leader, slot), [page]);
 }
 
-/// They were read. What the store cannot read is left to anti-entropy.
+/// Sends a loaded page of the dirty list to the slot leader.
+///
+/// Sends nothing if the page is empty or the read failed. Anti-entropy finds the channels that are missed this way.
 pub fn on_request_loaded(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, results: Option<Vec<QueryResult>>) {
     let Ok((rows, more)) = QueryResult::page(results) else { return };
     let channels: Vec<ChannelKey> = rows.iter().filter_map(|(key, _)| keys::parse_channel(key)).collect();
@@ -63,7 +73,8 @@ pub fn on_request_loaded(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, results
 }
 
 impl Channels {
-    /// A page of the channels that may owe distribution was read.
+    /// Handles a page of the local dirty list. A standalone node activates the channels immediately; a cluster node
+    /// queues them.
     pub fn on_dirty_loaded(&mut self, ctx: &mut Ctx, slots: &mut Slots, channels: Vec<ChannelKey>) {
         let throttled = !ctx.config.is_standalone();
         let throttled = ctx.mutate(Mutant::DirtyActivationUnthrottled, throttled, false);
@@ -75,7 +86,7 @@ impl Channels {
         }
     }
 
-    /// The same of another voter.
+    /// Queues a page of another voter's dirty list for activation. `more` is `true` if another page follows.
     pub fn on_remote_dirty(
         &mut self,
         ctx: &mut Ctx,
@@ -92,7 +103,8 @@ impl Channels {
         self.arm_dirty_timer(ctx);
     }
 
-    /// The link to a process has ended: it is asked from the start when it is back.
+    /// Drops the queued tasks that came from `process`, whose link went down. Its list is requested from the start when
+    /// it reconnects.
     pub fn drop_remote_dirty(&mut self, process: ShardAddr) {
         self.dirty_queue.retain(|task| match task {
             DirtyTask::Local(_) => true,
@@ -101,7 +113,10 @@ impl Channels {
         });
     }
 
-    /// The next few are due. Most are named by every voter, and count once.
+    /// Activates the next batch of queued channels.
+    ///
+    /// Most channels are reported by every voter, so a channel that is already managed does not count toward the batch
+    /// size.
     pub fn on_dirty_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.dirty_timer_at = Instant::NEVER;
         let mut budget = limits::DIRTY_ACTIVATION_BATCH.div_ceil(usize::from(ctx.config.shards));

@@ -1,5 +1,8 @@
-//! Distribution in a cluster (semantics 5.9): joins a channel's queue, members and log to its [`Pending`] pushes, and has slots catch up
-//! when a route, credit or a receipt comes.
+//! Message distribution in a cluster (semantics 5.9).
+//!
+//! Turns a channel's outgoing queue into pushes to its members, and tracks them in `PendingPushes`. When a route
+//! changes, credit returns or an ack arrives, slots that missed pushes catch up from memory or from the log.
+//! `distribute.rs` has the standalone equivalent.
 
 use super::distribute::{NO_CHANNEL, decode_records};
 use super::pending::{PendingPushes, PushSource};
@@ -17,16 +20,19 @@ use crate::store::QueryResult;
 use crate::time::Instant;
 use alloc::vec::Vec;
 
-/// What the channels of a shard wait for. The sets may name who had a place before: to be looked at in vain does no harm.
+/// Tracks which channels of a shard have pushes that wait for a timer or for credit.
+///
+/// The sets may contain stale slab indexes. These are harmless and only cause an extra check.
 #[derive(Clone, Debug)]
 pub(super) struct PushScheduler {
+    /// Pushes of transient commands that belong to no channel (see `push_to_users`).
     without_channel: PendingPushes,
-    /// Channels that the timer looks at.
+    /// Channels to check on the next timer tick.
     needs_timer: BTreeSet<u32>,
     timer_at: Instant,
-    /// Channels that have something for a far shard without credit.
+    /// (remote shard, channel) pairs where the channel has a push for the shard but no credit.
     waiting_for_credit: BTreeSet<(ShardAddr, u32)>,
-    /// Credit goes round: to the channels from this one on.
+    /// The channel index at which the round-robin search for the next user of credit starts.
     credit_cursor: u32,
 }
 
@@ -55,7 +61,7 @@ fn slots_of(targets: &PushTargets) -> SlotSet {
 }
 
 impl Channels {
-    /// Pushes what can leave, and notes what the rest waits for.
+    /// Sends all pushes of the channel that can be sent now, and registers the rest for the timer or for credit.
     pub(super) fn dispatch(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize).filter(|channel| channel.leading) else { return };
         channel.non_colocated &= !channel.control.is_managed();
@@ -77,7 +83,9 @@ impl Channels {
         }
     }
 
-    /// The same for the commands of [`super::distribute::push_to_users`].
+    /// Sends the pending pushes of the commands queued by [`super::distribute::push_to_users`].
+    ///
+    /// Always returns 1, the amount of work to count for this run.
     pub fn dispatch_without_channel(&mut self, ctx: &mut Ctx) -> usize {
         let pending = &mut self.push_scheduler.without_channel;
         let source = PushSource { channel: NO_CHANNEL, slot: SlotId(0), visitor: None };
@@ -105,7 +113,7 @@ impl Channels {
         1
     }
 
-    /// Pushes that some slot has not accepted. Looks at all channels.
+    /// Returns the number of pushes that at least one slot has not accepted. Iterates over all channels.
     #[must_use]
     pub fn pending_push_count(&self) -> usize {
         let per_channel = self.slab.iter().filter_map(|(_, channel)| channel.outgoing.pending.as_deref());
@@ -116,7 +124,7 @@ impl Channels {
         self.slab.get_mut(index as usize)?.outgoing.pending.as_deref_mut()
     }
 
-    /// The leader of some slots says what became of a push.
+    /// Handles a push ack, in which a slot leader reports the outcome of a push for some of its slots.
     pub fn on_push_ack(&mut self, ctx: &mut Ctx, ack: PushAck) {
         let channel_ref = ack.id.reply_to.id;
         if channel_ref == NO_CHANNEL {
@@ -130,7 +138,7 @@ impl Channels {
         }
     }
 
-    /// Credit for pushes came back.
+    /// Resumes the channels that wait for push credit from the shard `from`, in round-robin order.
     pub fn on_push_credit(&mut self, ctx: &mut Ctx, from: ShardAddr) {
         while !self.push_scheduler.waiting_for_credit.is_empty() && ctx.has_credit(from, WorkClass::Push) {
             let PushScheduler { waiting_for_credit, credit_cursor, .. } = &mut self.push_scheduler;
@@ -142,23 +150,26 @@ impl Channels {
         }
     }
 
-    /// What slots lack goes to their new leaders.
+    /// Sends missed pushes to the new slot leaders after routes have changed.
     pub fn reroute_pushes(&mut self, ctx: &mut Ctx) {
         self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_routes_changed(ctx));
     }
 
-    /// No receipt comes from this process any more.
+    /// Fails the unacknowledged pushes to `process`, whose link went down and from which no more acks will arrive.
     pub fn fail_pushes_to(&mut self, ctx: &mut Ctx, process: ShardAddr) {
         self.push_scheduler.waiting_for_credit.retain(|(to, _)| !to.is_same_process(process));
         self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_link_down(ctx, process));
     }
 
+    /// Handles the push timer: expires overdue acks and retries the pushes that slots have missed.
     pub fn on_pushes_timer(&mut self, ctx: &mut Ctx) {
         self.push_scheduler.timer_at = Instant::NEVER;
         let needs_timer = core::mem::take(&mut self.push_scheduler.needs_timer);
         self.update_pending(ctx, needs_timer.into_iter(), PendingPushes::on_timer);
     }
 
+    /// Applies `update` to the pushes without a channel and to those of the channels in `indexes`, then dispatches
+    /// each.
     fn update_pending(
         &mut self,
         ctx: &mut Ctx,
@@ -175,7 +186,9 @@ impl Channels {
         }
     }
 
-    /// Messages that a slot lacks were read; `None` = the store could not.
+    /// Handles messages that were read from the log for slots that missed them.
+    ///
+    /// `results` is `None` if the read failed. A corrupt row stops the channel; other failures are retried.
     pub fn on_missed_loaded(&mut self, ctx: &mut Ctx, index: u32, load_id: u64, results: Option<Vec<QueryResult>>) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         let Some(pending) = channel.outgoing.pending.as_mut().filter(|p| p.is_loading(load_id)) else { return };
@@ -189,12 +202,15 @@ impl Channels {
 }
 
 impl Channel {
-    /// A fence round elects whoever has most of the channel, however far that node lags in the slot. The members that it has may be
-    /// older than the messages, so it leaves these to the slot's leader, who takes the channel over.
+    /// Returns `true` if this leader must leave its pushes to the slot leader, which will take over the channel.
+    ///
+    /// A fence round elects the replica with the most up-to-date channel log, however far that node lags in the slot's
+    /// log. The member list on that node may therefore be older than the messages.
     pub(super) fn is_waiting_for_slot_leader(&self) -> bool {
         self.non_colocated && self.leading && !self.outgoing.is_empty() && kind::pair(&self.key).is_none()
     }
 
+    /// Completes, in order, the pushes that all slots have accepted.
     fn complete_accepted(&mut self, ctx: &mut Ctx, index: u32) {
         while let Some(push) = self.outgoing.pending.as_mut().and_then(|pending| pending.pop_accepted()) {
             offline::report_transient(ctx, &push.deliveries, &push.offline);
@@ -204,7 +220,9 @@ impl Channel {
         }
     }
 
-    /// The place of a push in memory with which a slot can catch up. One that is in the log only begins to be read.
+    /// Returns the position of the oldest missed push that is in memory and can be resent now.
+    ///
+    /// Also starts loading the oldest such push that is only in the log.
     fn next_missed(&mut self, ctx: &mut Ctx, index: u32) -> Option<usize> {
         let hw = self.hw();
         let pending = self.outgoing.pending.as_mut()?;
@@ -216,7 +234,7 @@ impl Channel {
         in_memory
     }
 
-    /// One push, old or new, or one page of one. False: nothing is left that could leave now.
+    /// Sends one missed or new push, or one page of a push. Returns `false` if nothing more can be sent now.
     fn step_dispatch(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         if self.members.is_scanning() {
             return self.dispatch_page(ctx, index);
@@ -257,7 +275,8 @@ impl Channel {
         true
     }
 
-    /// `all`: its recipients, unless they are too many to be kept.
+    /// Starts sending the push at `position`. `all_targets` is `None` if the members are too many to cache and must be
+    /// read in pages.
     fn dispatch_push(&mut self, ctx: &mut Ctx, index: u32, position: usize, all_targets: Option<&PushTargets>) {
         let source = PushSource { channel: self.to_ref(index), slot: self.slot, visitor: kind::visitor(&self.key) };
         let Some(pending) = &mut self.outgoing.pending else { return };
@@ -271,7 +290,8 @@ impl Channel {
         }
     }
 
-    /// Sends the page that was read, and asks for the next one.
+    /// Sends the current push to the loaded page of members and starts loading the next page. Returns `true` if the
+    /// push is finished.
     fn dispatch_page(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         let source = PushSource { channel: self.to_ref(index), slot: self.slot, visitor: kind::visitor(&self.key) };
         let (Some(page), Some(scan)) =

@@ -1,5 +1,7 @@
-//! Committed entries on their way to the recipients' push queues, and `distributed`: what every push queue has accepted.
-//! This is the way of a node that is alone, where no push can fail; `dispatch.rs` takes the same queue through a cluster.
+//! Pushes a channel's committed messages to the recipients' push queues.
+//!
+//! The `distributed` watermark is the seq up to which every push queue has accepted the messages. This module has the
+//! outgoing queue and the standalone path, where a push cannot fail. In a cluster, `dispatch.rs` drains the same queue.
 
 use super::hook_tasks::PendingHookTasks;
 use super::pending::PendingPushes;
@@ -19,44 +21,51 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// Activation 0 is never in memory.
+/// The source of pushes that belong to no channel. No loaded channel has activation 0.
 pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 };
 
-/// A push on its way to the push queues of the recipients.
+/// A push that some of the recipients' push queues have not accepted yet.
 #[derive(Clone, Debug)]
 struct PushInFlight {
     id: u64,
+    /// The highest seq in the push, or 0 if all its messages are transient.
     up_to: u64,
+    /// Number of outstanding acks, plus one while a member scan is still sending pages.
     remaining: u32,
+    /// The recipients reported as offline so far.
     offline: Option<Box<OfflineRecipients>>,
 }
 
-/// Entries that were committed before this replica led, and that recipients may lack.
+/// Progress of loading the redelivery backlog: entries from before this replica became the leader that recipients may
+/// have missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RedeliveryState {
+    /// There is no backlog left to load.
     None,
-    /// They are being read; newer ones wait.
+    /// The backlog is being read. Newer messages wait.
     Loading,
-    /// The store could not read them just now: the channel's timer asks again.
+    /// The read failed. The channel's timer retries it.
     LoadFailed,
 }
 
-/// What a channel hands on.
+/// A channel's messages and events that wait for distribution, and its pushes in flight.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub(super) struct OutgoingQueue {
-    /// Committed, not yet pushed.
+    /// Deliveries that have not been pushed yet.
     queue: VecDeque<Arc<Delivery>>,
+    /// Pushes in flight on a standalone node, oldest first.
     pushes: VecDeque<PushInFlight>,
     next_push_id: u64,
     redelivery: RedeliveryState,
-    /// Its next run comes with a credit.
+    /// `true` while the channel waits for push credit from a local shard.
     waiting_for_credit: bool,
-    /// Only where receivers are told.
+    /// Hook tasks that are not recorded yet. `None` until the channel needs a hook task.
     pub hook_tasks: Option<Box<PendingHookTasks>>,
-    /// The last seq of the arrears. A leader may begin another epoch while they are read: what it appended itself is not among them.
+    /// The last seq of the redelivery backlog. It excludes the entries that this leader appends, even if a new epoch
+    /// starts while the backlog is being read.
     redelivery_to: u64,
-    /// In a cluster, in the place of `pushes` and the arrears; only while there are any.
+    /// Replaces `pushes` and `redelivery` in a cluster. `None` while no push is pending.
     pub pending: Option<Box<PendingPushes>>,
 }
 
@@ -81,17 +90,17 @@ impl OutgoingQueue {
         self.queue.push_back(delivery);
     }
 
-    /// Deliveries that are not pushed yet.
+    /// Returns the number of deliveries that have not been pushed yet.
     pub fn len(&self) -> usize {
         self.queue.len()
     }
 
-    /// Nothing waits to be pushed, neither new entries nor what a slot lacks.
+    /// Returns `true` if nothing waits to be sent: no new deliveries and no pushes that a slot has missed.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && !self.pending.as_deref().is_some_and(PendingPushes::has_missed)
     }
 
-    /// Everything was accepted.
+    /// Returns `true` if every delivery has been pushed and accepted.
     pub fn is_drained(&self) -> bool {
         self.queue.is_empty()
             && self.pushes.is_empty()
@@ -99,7 +108,8 @@ impl OutgoingQueue {
             && self.redelivery == RedeliveryState::None
     }
 
-    /// This replica does not lead any more: another one hands on.
+    /// Drops all queued deliveries and pushes, for example on leadership loss. The next leader redelivers the stored
+    /// messages.
     pub fn clear(&mut self) {
         self.queue.clear();
         self.hook_tasks = None;
@@ -114,7 +124,7 @@ impl OutgoingQueue {
             && !self.hook_tasks.as_deref().is_some_and(PendingHookTasks::is_full)
     }
 
-    /// Entries that the next push may take: they have the same recipients.
+    /// Returns how many committed deliveries at the front of the queue have the same recipients and fit in one push.
     fn batch_len(&self, ctx: &Ctx, hw: u64) -> usize {
         let committed = self.queue.iter().take(ctx.config.page_sizes.push as usize).take_while(|d| d.record.seq <= hw);
         if ctx.mutant(Mutant::AudienceMessagePushedToAll) && self.next_with_audience().is_none() {
@@ -126,12 +136,14 @@ impl OutgoingQueue {
         }
     }
 
-    /// The next entry, if it has an audience: it goes to them, members or not (semantics 4.11.7).
+    /// Returns the next message if it has an audience. Such a message goes to its audience, whether or not they are
+    /// members (semantics 4.11.7).
     pub fn next_with_audience(&self) -> Option<&Record> {
         self.queue.front().map(|d| &d.record).filter(|record| !record.audience().is_empty())
     }
 
-    /// As [`Self::due`], and all of them are stored or none: only stored ones can be read again.
+    /// Like `batch_len`, but does not mix stored and transient deliveries, because only stored ones can be read again
+    /// from the log.
     pub fn uniform_batch_len(&self, ctx: &Ctx, hw: u64) -> usize {
         let is_stored = self.queue.front().is_some_and(|d| d.record.seq > 0);
         self.queue.iter().take(self.batch_len(ctx, hw)).take_while(|d| (d.record.seq > 0) == is_stored).count()
@@ -141,7 +153,10 @@ impl OutgoingQueue {
         self.queue.drain(..count).collect()
     }
 
-    /// Near credit is waited for; far credit never is.
+    /// Registers the channel to wait if a local target shard has no push credit. Returns `true` if the channel is
+    /// waiting.
+    ///
+    /// A channel never blocks on the credit of a remote shard.
     pub fn wait_if_no_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &PushTargets) -> bool {
         if let Some(blocked_shard) = local_shard_without_credit(ctx, targets) {
             self.waiting_for_credit = true;
@@ -153,9 +168,10 @@ impl OutgoingQueue {
         self.waiting_for_credit
     }
 
+    /// Moves `count` deliveries into a new push that expects `remaining` acks. Returns the push ID and the deliveries.
     fn start_push(&mut self, ctx: &Ctx, count: usize, remaining: u32) -> (u64, Deliveries) {
         let deliveries = self.take(count);
-        // Transient ones have no seq.
+        // Transient deliveries have seq 0.
         let up_to = deliveries.iter().map(|d| d.record.seq).max().unwrap_or(0);
         let id = self.next_push_id;
         self.next_push_id += 1;
@@ -164,7 +180,7 @@ impl OutgoingQueue {
         (id, deliveries)
     }
 
-    /// Push queues took a push, or a page of it.
+    /// Records that one target accepted a push, or one page of it.
     fn on_accepted(&mut self, push_id: u64, offline: Option<Box<OfflineRecipients>>) {
         if let Some(p) = self.pushes.iter_mut().find(|p| p.id == push_id) {
             p.remaining = p.remaining.saturating_sub(1);
@@ -172,23 +188,23 @@ impl OutgoingQueue {
         }
     }
 
-    /// The oldest push, if every push queue has accepted it.
+    /// Removes and returns the oldest push if every push queue has accepted it.
     fn pop_accepted(&mut self) -> Option<PushInFlight> {
         self.pushes.pop_front_if(|p| p.remaining == 0)
     }
 
-    /// A page of a push leaves for `targets`; `over`: it is the last one.
+    /// Records that one page of a push was sent to `target_count` targets.
     fn add_page(&mut self, push_id: u64, target_count: usize, is_last_page: bool) {
         if let Some(p) = self.pushes.iter_mut().find(|p| p.id == push_id) {
             p.remaining += target_count as u32;
-            // The walk itself was counted as one.
+            // Release the count that the member scan itself held.
             p.remaining = p.remaining.saturating_sub(u32::from(is_last_page));
         }
     }
 }
 
 impl Channels {
-    /// Pushes what is committed, as far as the targets have credit.
+    /// Pushes committed messages while the targets have credit.
     pub(super) fn distribute(&mut self, ctx: &mut Ctx, index: u32) {
         if !ctx.config.is_standalone() {
             return self.dispatch(ctx, index);
@@ -197,7 +213,9 @@ impl Channels {
         while channel.outgoing.can_push() && channel.step_distribution(ctx, index) {}
     }
 
-    /// The credit that a channel waited for came.
+    /// Resumes distribution for a channel whose push credit has arrived.
+    ///
+    /// Always returns 1, the amount of work to count for this run.
     pub fn on_local_credit(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         if let Some(channel) = self.slab.get_mut(index as usize) {
             channel.outgoing.waiting_for_credit = false;
@@ -206,7 +224,7 @@ impl Channels {
         1
     }
 
-    /// A target's push queues took a push.
+    /// Handles the ack of one target for a push on a standalone node. `offline` lists the recipients that were offline.
     pub fn on_push_accepted(
         &mut self,
         ctx: &mut Ctx,
@@ -224,7 +242,9 @@ impl Channels {
         channel.advance_distributed(ctx, channel_ref.index);
     }
 
-    /// Entries that were committed before this replica led.
+    /// Queues a loaded page of the redelivery backlog, and starts loading the next page if there is one.
+    ///
+    /// `results` is `None` if the read failed. A corrupt row stops the channel; other failures are retried.
     pub fn on_redelivery_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -240,7 +260,8 @@ impl Channels {
         let last_seq = channel.outgoing.redelivery_to;
         let fault = QueryResult::fault(results.as_deref());
         let records = decode_records(results);
-        // To stop would forget which connections the newer ones came from, and hand them their own messages later.
+        // Prefer a retry to stopping the channel. A stop would lose the source connections of the newer messages, and
+        // those connections would later receive their own messages.
         let is_retryable = fault != StoreFault::Corrupt;
         let is_retryable = ctx.mutate(Mutant::RedeliveryReadErrorStopsChannel, is_retryable, false);
         if records.is_none() && is_retryable {
@@ -249,7 +270,7 @@ impl Channels {
             return channel.arm(ctx, index);
         }
         let Some(records) = records else { return self.stop(ctx, index, Some(fault)) };
-        // Newer ones may have been committed meanwhile: they are in the queue, or will be.
+        // Newer messages may have been committed in the meantime. Insert the backlog before them.
         let queued_count = channel.outgoing.queue.iter().take_while(|d| d.redelivered).count();
         let mut next_seq = last_seq + 1;
         for (position, record) in (queued_count..).zip(records.into_iter().filter(|r| r.seq <= last_seq)) {
@@ -268,7 +289,7 @@ impl Channels {
     }
 }
 
-/// A page of a log; `None` if it could not be read.
+/// Decodes a loaded page of a log. Returns `None` if the read failed or a row is corrupt.
 pub(super) fn decode_records(results: Option<Vec<QueryResult>>) -> Option<Vec<Record>> {
     let (rows, _) = QueryResult::page(results).ok()?;
     rows.iter().map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, row).ok()).collect()
@@ -279,7 +300,9 @@ fn local_shard_without_credit(ctx: &Ctx, targets: &PushTargets) -> Option<ShardA
     shards.find(|to| !ctx.has_credit(*to, WorkClass::Push) && ctx.is_local(*to))
 }
 
-/// A transient command to exactly these users, who have no channel (semantics 4.11.4).
+/// Pushes a transient command to exactly the users in `uids`, without a channel (semantics 4.11.4).
+///
+/// Returns `RATE_LIMIT` if the queue is full or a local target shard has no credit, and `SUCCESS` otherwise.
 pub fn push_to_users(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
     let targets = group_by_slot(ctx, uids.iter().map(|u| &**u));
     let full = ctx.hook_sources.unsent_pushes.len() >= limits::OUTGOING_ENTRIES_MAX
@@ -325,7 +348,7 @@ fn send_push(ctx: &mut Ctx, targets: &PushTargets, from: ChannelRef, push_id: u6
 }
 
 impl Channel {
-    /// What was committed before this replica led, and perhaps not handed on, is read first.
+    /// Starts redelivering the entries above `distributed` that were appended before this replica became the leader.
     pub(super) fn start_redelivery(&mut self, ctx: &mut Ctx, index: u32) {
         if ctx.mutant(Mutant::RedeliverySkipped) {
             return;
@@ -344,7 +367,7 @@ impl Channel {
         }
     }
 
-    /// Reads on behind the last page that could be read.
+    /// Retries a failed read of the redelivery backlog, starting after the last loaded message.
     pub(super) fn retry_redelivery(&mut self, ctx: &mut Ctx, index: u32) {
         if self.outgoing.redelivery == RedeliveryState::LoadFailed {
             self.outgoing.redelivery = RedeliveryState::Loading;
@@ -358,7 +381,7 @@ impl Channel {
         ctx.load(LoadWaiter::ChannelRedelivery(index, self.replica_instance), [page]);
     }
 
-    /// One push, or one page of one. False: nothing is left that could leave now.
+    /// Sends one push, or one page of a push. Returns `false` if nothing more can be sent now.
     fn step_distribution(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         if self.members.is_scanning() {
             return self.step_member_scan(ctx, index);
@@ -396,7 +419,8 @@ impl Channel {
         true
     }
 
-    /// Sends the page that was read, and asks for the next one.
+    /// Sends the current push to the loaded page of members and starts loading the next page. Returns `true` if the
+    /// push is finished.
     fn step_member_scan(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         let Some(targets) = self.members.scan_mut().and_then(MemberScan::take_page) else { return false };
         if self.outgoing.wait_if_no_credit(ctx, index, &targets) {

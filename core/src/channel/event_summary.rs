@@ -1,5 +1,6 @@
-//! What became of messages that events followed, for whoever syncs them (semantics 7.5.2). Only messages with the stream bit are
-//! looked up, a page of them at once.
+//! Adds the current state of each message's stream events to a read response (semantics 7.5.2).
+//!
+//! Only messages with the stream bit are looked up, one page at a time.
 
 use super::Channels;
 use super::read::{empty_response, respond};
@@ -19,24 +20,25 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// An answer that lacks events.
+/// A read response whose stream events are still being loaded.
 #[derive(Clone, Debug)]
 pub(super) struct EventSummaryRead {
     response: ReadResponse,
-    /// Messages to look up, by id and number, the next ones last.
+    /// (message ID, `client_msg_no`) of the messages left to look up. Lookups take them from the end.
     remaining: Vec<(i64, Text)>,
-    /// Those being looked up, with their keys.
+    /// The messages in the current load, each with the key of its events row.
     loading: Vec<(i64, Text, Bytes)>,
-    /// Of the snapshots so far.
+    /// Total size of the event snapshots loaded so far.
     bytes: usize,
 }
 
 impl Channels {
-    /// The messages of a read are there.
+    /// Loads the events of the streamed messages in `response`, then responds to `job`.
     pub(super) fn read_events(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
         let streamed = response.records.iter().filter(|r| r.setting.stream() && !r.client_msg_no.is_empty());
         let mut remaining: Vec<_> = streamed.map(|r| (r.message_id, r.client_msg_no.clone())).collect();
-        // Of the newest messages the newest is looked up first, so that it has what became of it whatever the others have.
+        // A `Newest` read looks up the newest message first, so that its events are complete even if the size limit is
+        // reached.
         if !matches!(job.kind, ReadKind::Newest { .. }) {
             remaining.reverse();
         }
@@ -68,7 +70,8 @@ impl Channels {
             summary.loading.pop();
         }
         let get = |(_, _, key): &(i64, Text, Bytes)| {
-            // Kept until then, so that what was applied meanwhile is seen beside what is in memory.
+            // Pin the row until the load completes, so that changes applied in the meantime are seen together with the
+            // events in memory.
             slots.start_read(slot, key);
             Query::Get { family: Family::Meta, key: key.clone() }
         };
@@ -79,7 +82,8 @@ impl Channels {
         self.reads.summaries.insert(read_id, (job, summary));
     }
 
-    /// Events were read; `None` = the store could not.
+    /// Adds a loaded page of events to the response, then loads the next page or responds. `results` is `None` if the
+    /// read failed.
     pub(super) fn on_events_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -114,13 +118,13 @@ impl Channels {
             summary.bytes += events.bytes();
             if summary.bytes > bytes_max && !summary.response.events.is_empty() {
                 if is_newest {
-                    // A message without its text would look empty. Older ones are left out with it.
+                    // Without its snapshot the message would look empty, so drop it and all older messages.
                     summary.response.drop_through(id);
                     summary.remaining.clear();
                     truncated = true;
                     continue;
                 }
-                // Too much for one answer: /message/eventsync has it.
+                // The snapshots exceed the response size limit. The client can get them from `/message/eventsync`.
                 events.lanes.iter_mut().for_each(|l| l.snapshot = Bytes::new());
             }
             events.applied = Vec::new();

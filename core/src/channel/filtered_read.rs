@@ -1,8 +1,9 @@
-//! Reads of a log in which some messages have an audience (semantics 4.11.7): its viewer reads it as if those for others were not there.
-//! So does everybody with messages that are deleted (6.9).
+//! Reads a log in which some messages are hidden from the viewer: messages with an audience that excludes the viewer
+//! (semantics 4.11.7), and deleted messages (semantics 6.9).
 //!
-//! The index says which seqs are hidden, so that a page is full however many lie between its messages, and no message is read to be
-//! counted. A read that stays above the last such message, which the head row knows, does not come here.
+//! The audience index and the set of deleted seqs identify the hidden messages. A page is therefore full no matter how
+//! many hidden messages it spans, and counting them does not read the log. Reads that stay above the last possibly
+//! hidden seq do not use this module.
 
 use super::read::empty_response;
 use super::read_range::{log_key, newest_range, window_range};
@@ -17,7 +18,7 @@ use crate::store::{Family, Page, Query, QueryResult, Record, keys};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// The seqs from `lo` to `hi`, which are gone through from one end.
+/// The inclusive range of seqs `lo..=hi`, consumed from `lo`, or from `hi` if `reverse` is set.
 #[derive(Clone, Copy, Debug)]
 struct SeqRange {
     lo: u64,
@@ -30,12 +31,12 @@ impl SeqRange {
         (self.hi + 1).saturating_sub(self.lo)
     }
 
-    /// How many come before this one.
+    /// Returns the number of seqs that come before `seq` in scan order.
     const fn offset_of(self, seq: u64) -> u64 {
         if self.reverse { self.hi.saturating_sub(seq) } else { seq.saturating_sub(self.lo) }
     }
 
-    /// Takes the next ones away.
+    /// Removes and returns up to `count` seqs from the start of the scan order.
     fn take(&mut self, count: u64) -> Self {
         let (original, count) = (*self, count.min(self.len()));
         if self.reverse {
@@ -50,36 +51,40 @@ impl SeqRange {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FilterPhase {
-    /// The index says where the messages are that the viewer wants.
+    /// Scanning the audience index to select the seqs to return.
     Selecting,
+    /// Reading the selected messages from the log.
     Reading,
-    /// The index says how many are hidden among those that the viewer has not read.
+    /// Scanning the audience index to count the hidden messages among the viewer's unread ones.
     Counting,
 }
 
-/// Such a read on its way.
+/// The state of a read that skips hidden messages.
 #[derive(Clone, Debug)]
 pub(super) struct FilteredRead {
     slot: SlotId,
     channel_no: ChannelNo,
     deleted: SeqSet,
     phase: FilterPhase,
-    /// What the index was not asked about yet, and how many messages are still wanted of it.
+    /// The seqs that the index scan has not reached yet.
     unscanned: SeqRange,
+    /// Number of visible messages still to find.
     remaining: u64,
-    /// What is to be read of the log. Few hidden messages between two others are read along, which is cheaper than another load.
+    /// The ranges to read from the log. Ranges separated by only a few hidden messages are merged, which is cheaper
+    /// than another load.
     selected: VecDeque<SeqRange>,
-    /// Room in the answer.
+    /// Remaining size budget of the response.
     bytes_left: usize,
-    /// The viewer's sender row is read with the next load.
+    /// `true` if the next index load must also read the viewer's sender row.
     needs_sender_row: bool,
-    /// Their last own message among those that were read.
+    /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
     response: ReadResponse,
 }
 
 impl FilteredRead {
-    /// Of a log that is committed up to `last`. `None`: nothing that the read looks at can be hidden.
+    /// Creates a filtered read of a log that is committed up to `last_seq`. Returns `None` if no message in the read's
+    /// range can be hidden.
     pub fn new_if_needed(
         job: &ReadJob,
         slot: SlotId,
@@ -133,7 +138,9 @@ impl FilteredRead {
         self.channel_no
     }
 
-    /// What has to be loaded next; nothing when the answer is whole. `own`: the viewer's last own seq, as far as memory has it.
+    /// Returns the queries for the next load, or an empty list if the response is complete.
+    ///
+    /// `own_last_seq` is the seq of the viewer's last own message as far as it is known in memory.
     pub fn next_queries(&mut self, ctx: &Ctx, job: &ReadJob, own_last_seq: u64) -> Vec<Query> {
         if self.phase == FilterPhase::Selecting && self.is_scan_done() {
             (self.phase, self.response.full) = (FilterPhase::Reading, self.remaining == 0);
@@ -162,9 +169,11 @@ impl FilteredRead {
         self.remaining == 0 || self.unscanned.len() == 0
     }
 
+    /// Returns the query for the next page of the audience index of `uid`. The empty uid lists all messages that have
+    /// an audience.
     fn index_query(&self, ctx: &Ctx, uid: &str) -> Query {
         let (page_sizes, SeqRange { lo, hi, reverse }) = (&ctx.config.page_sizes, self.unscanned);
-        // Who wants one message reads a few rows, and twice as many each time that they were not enough.
+        // Start with a few rows for a small read. Adding `hidden` doubles the page size each time a page is not enough.
         let rows = self.remaining.saturating_add(self.response.hidden + u64::from(page_sizes.hidden));
         let (rows_max, bytes_max) = (rows.min(u64::from(page_sizes.audience)) as u32, limits::AUDIENCE_PAGE_BYTES);
         let key = |seq| keys::audience(self.slot, self.channel_no, uid, seq);
@@ -173,7 +182,7 @@ impl FilteredRead {
 
     fn start_counting(&mut self, job: &ReadJob) {
         let last_seq = self.response.last;
-        // It may be one that is not committed; then it is the newest that is, if that was read.
+        // The viewer's last own message may be uncommitted. If so, use their newest committed message that was read.
         if self.response.own_last > last_seq && self.own_seen_seq > 0 {
             self.response.own_last = self.own_seen_seq;
         }
@@ -183,7 +192,7 @@ impl FilteredRead {
         (self.phase, self.remaining, self.response.hidden) = (FilterPhase::Counting, u64::MAX, 0);
     }
 
-    /// Takes what was loaded; `None` = a row is damaged.
+    /// Handles the results of the queries from `next_queries`. Returns `None` if a row is unreadable or corrupt.
     pub fn on_loaded(&mut self, ctx: &Ctx, job: &ReadJob, results: Vec<QueryResult>) -> Option<()> {
         let mut results = results.into_iter();
         let page = results.next()?.into_page().ok()?;
@@ -198,7 +207,9 @@ impl FilteredRead {
         self.on_index_page(ctx, &page, &visible_rows)
     }
 
-    /// Messages with an audience, and those of them that the viewer sees. The second page reaches at least as far as the first.
+    /// Advances the scan using two index pages: all messages that have an audience, and those that the viewer may see.
+    ///
+    /// The second page reaches at least as far as the first.
     fn on_index_page(&mut self, ctx: &Ctx, (audience_rows, more): &Page, (visible_rows, _): &Page) -> Option<()> {
         let mut visible_rows = visible_rows.iter().filter_map(|(key, _)| keys::parse_audience(key)).peekable();
         for (key, _) in audience_rows {
@@ -221,7 +232,8 @@ impl FilteredRead {
         Some(())
     }
 
-    /// The next `count` seqs are for the viewer, as far as they are not deleted.
+    /// Consumes the next `count` seqs, which no audience hides from the viewer. Deleted seqs among them are counted as
+    /// hidden.
     fn select(&mut self, ctx: &Ctx, mut count: u64) {
         while count > 0 && !self.is_scan_done() {
             let SeqRange { lo, hi, reverse } = self.unscanned;
@@ -237,7 +249,8 @@ impl FilteredRead {
         }
     }
 
-    /// The viewer sees the next `count` messages.
+    /// Consumes the next `count` seqs, which are all visible, and selects them for reading during the `Selecting`
+    /// phase.
     fn select_run(&mut self, ctx: &Ctx, count: u64) {
         let next = self.unscanned.take(count.min(self.remaining));
         self.remaining -= next.len();
@@ -273,7 +286,8 @@ impl FilteredRead {
         Some(())
     }
 
-    /// False: the answer has no room for more.
+    /// Adds a visible message to the response, unless it is skipped as expired. Returns `false` if the response is
+    /// full.
     fn add_record(&mut self, ctx: &Ctx, job: &ReadJob, record: Record) -> bool {
         if record.size() > self.bytes_left && !self.response.records.is_empty() {
             return false;

@@ -1,5 +1,7 @@
-//! The head row of a channel's log as this replica has it, and what goes to disk with it: who wrote since the one before. Beside it
-//! lies the dirty row, which says that the log may go on behind it (docs/internals/storage.md).
+//! The head row of a channel's log on this replica, and the rows that are written with it (docs/internals/storage.md).
+//!
+//! The head row summarizes the log and is not rewritten on every append. The dirty row marks a log that may extend
+//! beyond its head row. The sender rows hold each sender's last seq and are written together with the head row.
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, SlotId};
@@ -14,29 +16,30 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use wukong_proto::Text;
 
-/// See the module.
+/// The in-memory copy of a channel's head row, and the state that decides when to write it.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub(super) struct HeadState {
-    /// It was read.
+    /// `true` once the row has been looked up in storage.
     loaded: bool,
-    /// There is one on disk, or in a batch.
+    /// `true` if the row is on disk or in a write batch.
     exists: bool,
-    /// It has to follow with this write.
+    /// `true` if the row must be included in the current write.
     write_needed: bool,
-    /// The dirty row is on disk or in a batch.
+    /// `true` if the dirty row is on disk or in a write batch.
     dirty: bool,
-    /// Some of the log may be deleted: readers have to ask what, and rows may be missing.
+    /// `true` if messages may have been deleted. Reads must then check the set of deleted seqs, and log rows may be
+    /// missing.
     has_deletions: bool,
-    /// End of the log when it was last written.
+    /// The last log index at the time the row was last written.
     written_end: u64,
-    /// Who wrote since then: of each the last own seq that is committed, and those above it, which may still be cut. Only a committed
-    /// one becomes a row, with the head row.
+    /// Seqs that are not in the sender rows yet. Each sender has their last committed seq and any later ones, which may
+    /// still be truncated. Only a committed seq is written to a sender row.
     senders: BTreeMap<Text, SmallVec<[u64; 2]>>,
-    /// When it follows what was handed on.
+    /// When to write the row so that it catches up with `distributed`. `Instant::NEVER` if no flush is scheduled.
     flush_at: Instant,
     row: ChannelHead,
-    /// Generations up to this one were deleted.
+    /// Generations up to and including this one are deleted.
     last_stale_generation: u64,
 }
 
@@ -74,12 +77,13 @@ impl HeadState {
         self.dirty
     }
 
-    /// As it was last read or written.
+    /// Returns the in-memory row. The log positions in it are those of the last read or write.
     pub const fn row(&self) -> &ChannelHead {
         &self.row
     }
 
-    /// Takes over what the disk has, and which generations are over.
+    /// Restores the state from the stored head row, dirty row and assignment. Fails if a row cannot be decoded, or if
+    /// there is a dirty row without a head row.
     pub fn recover(
         &mut self,
         head: Option<&Bytes>,
@@ -103,17 +107,17 @@ impl HeadState {
         Ok(())
     }
 
-    /// A log begins.
+    /// Resets the row for a new, empty log.
     pub fn start_log(&mut self, channel_no: ChannelNo, generation: u64) {
         self.row = ChannelHead { channel_no, generation, ..ChannelHead::default() };
     }
 
-    /// What no log does, unless a bug is planted: it goes on as that of another generation.
+    /// Relabels the existing log with another generation. Only a mutant calls this.
     pub const fn set_generation(&mut self, generation: u64) {
         self.row.generation = generation;
     }
 
-    /// The log is nobody's any more. Returns what its row said, if there was one.
+    /// Deletes the head row and the dirty row, and resets the state. Returns the old head row if one was stored.
     pub fn end_log(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) -> Option<ChannelHead> {
         let old = core::mem::take(&mut self.row);
         (self.write_needed, self.written_end, self.flush_at) = (false, 0, Instant::NEVER);
@@ -125,7 +129,7 @@ impl HeadState {
         })
     }
 
-    /// Generations up to this one were deleted.
+    /// Marks generations up to and including `generation` as deleted.
     pub fn mark_stale(&mut self, generation: u64) {
         self.last_stale_generation = self.last_stale_generation.max(generation);
     }
@@ -134,12 +138,15 @@ impl HeadState {
         generation <= self.last_stale_generation
     }
 
-    /// It has to follow with this write.
+    /// Requests that the row be included in the current write.
     pub const fn request_write(&mut self) {
         self.write_needed = true;
     }
 
-    /// The log grows to `end`: now and then the row follows, else in a while.
+    /// Records that the log now ends at `end`, and marks the channel as dirty.
+    ///
+    /// The row is written with the first append and then every `page_sizes.head` entries. A delayed flush is also
+    /// scheduled.
     pub fn on_append(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, end: u64) {
         if !self.dirty {
             self.dirty = true;
@@ -149,14 +156,15 @@ impl HeadState {
         self.schedule_flush(ctx.now.mono);
     }
 
-    /// In a while the row follows what was handed on.
+    /// Schedules a flush of the row after `HEAD_FLUSH_INTERVAL`, unless one is already scheduled.
     pub fn schedule_flush(&mut self, now: Instant) {
         if self.flush_at == Instant::NEVER {
             self.flush_at = now + limits::HEAD_FLUSH_INTERVAL;
         }
     }
 
-    /// The message of this seq has an audience. Readers go by the row, so it is written with the message.
+    /// Records that the message at `seq` has an audience. Reads rely on `audience_to`, so the row is written in the
+    /// same batch as the message.
     pub fn record_audience(&mut self, ctx: &Ctx, seq: u64) {
         self.row.audience_to = self.row.audience_to.max(seq);
         if ctx.mutant(Mutant::AudienceHeadWriteDelayed) {
@@ -165,7 +173,7 @@ impl HeadState {
         self.write_needed = true;
     }
 
-    /// The message of this seq has a lifetime of so many seconds, or none.
+    /// Records that the message at `seq` expires after `expire` seconds. 0 means that it never expires.
     pub fn record_expiry(&mut self, seq: u64, expire: u32) {
         if expire > 0 {
             self.row.expiring_to = self.row.expiring_to.max(seq);
@@ -180,7 +188,7 @@ impl HeadState {
         self.has_deletions |= has_deletions;
     }
 
-    /// Nothing is behind the row any more.
+    /// Deletes the dirty row. The head row must be up to date with the log.
     pub fn clear_dirty(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) {
         if core::mem::take(&mut self.dirty) {
             ctx.batch().delete(Family::Raft, &keys::dirty(slot, key));
@@ -191,7 +199,7 @@ impl HeadState {
         self.flush_at
     }
 
-    /// Whether it is time for the row to follow what was handed on.
+    /// Returns `true` if the scheduled flush is due, and clears the schedule in that case.
     pub fn take_flush_due(&mut self, now: Instant) -> bool {
         let due = self.flush_at <= now;
         if due {
@@ -200,12 +208,12 @@ impl HeadState {
         due
     }
 
-    /// The row on disk is behind what the recipients' push queues accepted.
+    /// Returns `true` if the channel is dirty and the stored row's watermark is below `distributed`.
     pub const fn is_behind(&self, distributed: u64) -> bool {
         self.exists && self.dirty && distributed > self.row.distributed
     }
 
-    /// Notes a sender's last own seq; the log is committed up to `hw`.
+    /// Records that `uid` sent the message at `seq`. `hw` is the current high watermark.
     pub fn record_sender_seq(&mut self, uid: &Text, seq: u64, hw: u64) {
         let Some(seqs) = self.senders.get_mut(uid) else {
             self.senders.insert(uid.detached(), smallvec![seq]);
@@ -214,13 +222,13 @@ impl HeadState {
         while seqs.get(1).is_some_and(|next| *next <= hw) {
             seqs.remove(0);
         }
-        // A log that is read again names them again.
+        // The same seq is reported again when the log is reloaded.
         if seqs.last().is_none_or(|last| *last < seq) {
             seqs.push(seq);
         }
     }
 
-    /// The log was cut behind `keep`.
+    /// Drops the sender seqs above `last_kept` after the log was truncated.
     pub fn truncate(&mut self, last_kept: u64) {
         self.senders.values_mut().for_each(|seqs| seqs.retain(|seq| *seq <= last_kept));
     }
@@ -229,12 +237,13 @@ impl HeadState {
         self.senders.clear();
     }
 
-    /// A sender's last own seq, if it is above that on disk.
+    /// Returns the last seq sent by `uid` if it is not in the sender row yet. That seq may be uncommitted.
     pub fn last_seq_of(&self, uid: &Text) -> Option<u64> {
         self.senders.get(uid)?.last().copied()
     }
 
-    /// Writes the row, with the log's end as of this batch, and the last seqs of those who wrote since the one before.
+    /// Adds the head row, updated from `group`, and the changed sender rows to the write batch. Writes nothing if there
+    /// is no group.
     pub fn write(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, group: Option<&RaftGroup>) {
         self.write_needed = false;
         let Some(group) = group else { return };
@@ -244,7 +253,7 @@ impl HeadState {
         self.row.distributed = group.distributed();
         self.exists = true;
         self.written_end = self.row.end.index;
-        // Of a dirty channel what is above the commit index is read again by whoever loads it.
+        // Loading a dirty channel rereads the entries above the high watermark, which restores their sender seqs.
         let final_up_to = if self.dirty { self.row.hw } else { self.row.end.index };
         for (uid, mut seqs) in core::mem::take(&mut self.senders) {
             if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= final_up_to) {
@@ -259,13 +268,14 @@ impl HeadState {
         ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| self.row.encode(out));
     }
 
-    /// A settled channel evicted and loaded again by the same process goes on in its epoch.
+    /// Returns `true` if the channel can continue in its epoch without an election. This is the case when the same
+    /// process evicted it while quiesced and loaded it again.
     pub fn can_resume(&self, ctx: &Ctx, assignment: &Assignment) -> bool {
         self.exists && !self.dirty && is_led_locally(ctx, &self.row, assignment)
     }
 }
 
-/// The record names this very process as the leader, and the row is of that epoch.
+/// Returns `true` if `assignment` names this process as the leader and `row` is from the same generation and epoch.
 pub(super) fn is_led_locally(ctx: &Ctx, row: &ChannelHead, assignment: &Assignment) -> bool {
     let same_epoch =
         row.generation == assignment.generation && row.epoch == assignment.epoch && row.end.epoch == assignment.epoch;

@@ -1,5 +1,10 @@
-//! What a channel owes to receivers becomes rows of its slot before `distributed` moves (docs/guide/hooks.md). So what a crash finds
-//! unrecorded is among the arrears, and is owed then. No SENDACK and no RECV waits for this, and none of it for a receiver.
+//! Commits a channel's hook tasks to its slot before advancing `distributed` (docs/guide/hooks.md).
+//!
+//! After a crash, messages above `distributed` are redelivered, which recreates any missing tasks. SENDACKs and RECVs
+//! do not wait for this commit, and the commit does not wait for any receiver.
+//!
+//! Tasks for stored messages are batched in *rounds*. The channels of a round propose their tasks in several *slices*,
+//! so that one turn does not do all the work. Tasks for offline recipients do not wait for a round.
 
 use super::recent_cache::CachedRowIds;
 use super::{Channel, Channels};
@@ -18,30 +23,32 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// What one leader has handed on and not recorded.
+/// A channel leader's pushed messages whose hook tasks are not committed yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingHookTasks {
     /// The last seq that all push queues have accepted.
     accepted_seq: u64,
+    /// The channel's rows in the shard's cache of recently appended messages.
     pub cached_rows: CachedRowIds,
-    /// Debts of `Offline` feeds, in the order of their seqs.
+    /// Tasks for `Offline` feeds, in seq order.
     offline_tasks: VecDeque<HookChange>,
-    /// The number of the command that is under way for it.
+    /// The ID of the in-flight slot command that includes this channel's tasks.
     in_flight: Option<u64>,
-    /// Its stored messages have gathered long enough.
+    /// `true` if the batch delay has passed, so the next command includes the tasks for stored messages.
     batch_due: bool,
-    /// It is in `HookSources::batching`, and in `HookSources::ready`.
+    /// `true` if the channel is in `HookSources::batching` or waits for its slice of the current round.
     in_batching_list: bool,
+    /// `true` if the channel is in `HookSources::ready`.
     in_ready_list: bool,
 }
 
 impl PendingHookTasks {
-    /// Pushes wait until the disk has caught up.
+    /// Returns `true` if pushes must pause until the queued offline tasks are committed.
     pub fn is_full(&self) -> bool {
         self.offline_tasks.len() >= limits::OFFLINE_LISTS_MAX
     }
 
-    /// Puts the channel on the list that it belongs on, if it has anything above `distributed`.
+    /// Adds the channel to the ready list, the batching list or both, if it has accepted messages above `distributed`.
     fn enlist(&mut self, ctx: &mut Ctx, index: u32, distributed: u64) {
         if self.accepted_seq <= distributed {
             self.batch_due = false;
@@ -59,16 +66,17 @@ impl PendingHookTasks {
     }
 }
 
-/// A channel's part of a command.
+/// One channel's part of a slot command.
 #[derive(Clone, Copy, Debug)]
 struct ChannelPart {
     index: u32,
+    /// Number of the channel's `offline_tasks` that the command includes.
     offline_count: usize,
-    /// Where `distributed` moves with it.
+    /// The value that `distributed` advances to when the command is applied.
     up_to: u64,
 }
 
-/// A command that is being put together.
+/// Collects the hook changes of several channels into one slot command.
 #[derive(Debug, Default)]
 struct CommandBuilder {
     changes: Vec<HookChange>,
@@ -87,23 +95,26 @@ impl CommandBuilder {
     }
 }
 
-/// How a round goes through its channels.
+/// How the channels of a round are divided into slices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SliceSchedule {
-    /// Channels that record at once.
+    /// Number of channels per slice.
     slice_len: usize,
+    /// Time between two slices.
     interval: Duration,
 }
 
 impl SliceSchedule {
-    /// At least `least` at once, and all within half of the round.
+    /// Returns a schedule that finishes within half of `round` and has at least `slice_len_min` channels per slice.
     fn fast(round: Duration, channels: usize, slice_len_min: usize) -> Self {
         let slice_count = round.as_millis().div_ceil(2 * limits::HOOK_LINGER.as_millis()) as usize;
         Self { slice_len: channels.div_ceil(slice_count).max(slice_len_min), interval: limits::HOOK_LINGER }
     }
 
-    /// For a busy shard, with `rate` messages a second. Feeds work as soon as a debt is recorded, and SENDs would queue behind a whole
-    /// round's worth of that. So each slice brings a few calls, and they take nine tenths of the round.
+    /// Returns a schedule for a busy shard that appends `rate` messages per second.
+    ///
+    /// Feeds start work as soon as a task is committed, and SENDs would queue behind a whole round of that work. The
+    /// slices are therefore spread over 90% of the round, and each one causes only a few hook calls.
     fn spread(round: Duration, channels: usize, rate: usize) -> Self {
         let duration = round * 9 / 10;
         let slices_by_rate = rate * round.as_millis() as usize / 1_000 / limits::HOOK_BATCH_SLICE_MESSAGES;
@@ -113,20 +124,23 @@ impl SliceSchedule {
     }
 }
 
-/// When the channels of a shard record, and their commands that are under way.
+/// Schedules when the channels of a shard propose their hook tasks, and tracks the commands in flight.
 #[derive(Clone, Debug)]
 pub(super) struct HookTaskBatcher {
-    /// Not before this are stored messages recorded, and anything at all.
+    /// The earliest start of the next round.
     batch_until: Instant,
+    /// The earliest time of the next proposal of any kind.
     linger_until: Instant,
-    /// Channels whose messages have gathered, by slot, and when the next of them record: all in one turn would make SENDs wait.
+    /// Channels of the current round that wait for their slice, sorted by slot. Handling them all in one turn would
+    /// delay SENDs.
     due_channels: Vec<u32>,
     next_slice_at: Instant,
     schedule: SliceSchedule,
-    /// When the round before began, and how many entries the shard had appended then.
+    /// The start time of the latest round, and the shard's count of appended entries at that time.
     round_start: (Instant, u64),
-    /// The process stops.
+    /// Set during shutdown to propose tasks without waiting for the batch delay.
     pub flush_now: bool,
+    /// The commands in flight, by command ID.
     commands: BTreeMap<u64, Vec<ChannelPart>>,
     last_command_id: u64,
     timer_at: Instant,
@@ -151,7 +165,7 @@ impl Default for HookTaskBatcher {
 }
 
 impl HookTaskBatcher {
-    /// Says how long the round lasts that begins now, and its pace.
+    /// Starts a round, choosing its length and slice schedule from the number of channels and the recent message rate.
     fn start_round(&mut self, ctx: &Ctx) {
         let (previous_start, previous_appended) =
             core::mem::replace(&mut self.round_start, (ctx.now.mono, ctx.counters.appended_entries));
@@ -173,7 +187,7 @@ impl HookTaskBatcher {
         };
     }
 
-    /// When there is something to propose.
+    /// Returns the time of the next proposal, or `Instant::NEVER` if no channel is ready or due.
     fn next_proposal_at(&self, ctx: &Ctx) -> Instant {
         match (ctx.hook_sources.ready.is_empty(), self.due_channels.is_empty()) {
             (true, true) => Instant::NEVER,
@@ -182,7 +196,9 @@ impl HookTaskBatcher {
         }
     }
 
-    /// How many ripe channels have their turn by now. Turns that a late timer missed are made up for, or the round would end in a burst.
+    /// Advances the slice schedule to `now` and returns the number of channels in the slices that became due.
+    ///
+    /// Slices missed by a late timer are included. Otherwise the round would end in a burst.
     fn take_due_count(&mut self, now: Instant) -> usize {
         let mut count = if self.flush_now { self.due_channels.len() } else { 0 };
         while self.next_slice_at <= now && count < self.due_channels.len() {
@@ -193,14 +209,16 @@ impl HookTaskBatcher {
     }
 }
 
-/// A round costs each of its channels about as much as a message. So rounds are longer where there are many of both: `channels`, and
-/// messages a second.
+/// Returns the length of a round for `channels` channels and `rate` messages per second.
+///
+/// A round costs about as much as one message per channel, so the delay grows when both values are high.
 fn scaled_batch_delay(base_delay: Duration, channels: usize, rate: usize) -> Duration {
     let factor = (channels / limits::HOOK_BATCH_SCALE_CHANNELS).min(rate / limits::HOOK_BATCH_SCALE_RATE);
     base_delay * factor.clamp(1, limits::HOOK_BATCH_SCALE_MAX) as u32
 }
 
 impl Channel {
+    /// Returns the feeds that report the stored messages of this channel.
     fn stored_feeds<'a>(&'a self, ctx: &'a Ctx) -> impl Iterator<Item = Feed> {
         ctx.config
             .hooks
@@ -209,7 +227,10 @@ impl Channel {
             .map(|config| config.feed)
     }
 
-    /// Every push queue has accepted the messages up to `upto`. `debts`: for those who were absent.
+    /// Handles the acceptance of the messages up to `up_to` by all push queues. `tasks` are the hook tasks for their
+    /// offline recipients.
+    ///
+    /// Advances `distributed` immediately if no hook task is needed, and otherwise after the tasks are committed.
     pub(super) fn on_distributed(&mut self, ctx: &mut Ctx, index: u32, up_to: u64, tasks: Vec<HookChange>) {
         let has_offline_tasks =
             self.outgoing.hook_tasks.as_ref().is_some_and(|pending| !pending.offline_tasks.is_empty());
@@ -217,7 +238,8 @@ impl Channel {
         let Some(group) = self.group.as_mut() else { return };
         if !needs_tasks {
             group.advance_distributed(up_to);
-            // Arrears come with no append that would have the head row follow, and a channel that is read all the time never settles.
+            // Redelivery has no append that would schedule a head row flush, and a channel that is read constantly
+            // never quiesces. Schedule the flush here.
             if self.head.flush_at() == Instant::NEVER && self.head.is_behind(up_to) {
                 self.head.schedule_flush(ctx.now.mono);
                 self.arm(ctx, index);
@@ -229,14 +251,14 @@ impl Channel {
         pending.offline_tasks.extend(tasks);
         pending.enlist(ctx, index, group.distributed());
         if ctx.mutant(Mutant::DistributedBeforeHookTasks) {
-            // On disk only: without a crash everything is told.
+            // Advance only the stored value, so that hook tasks are lost only after a crash.
             let mut advanced = group.clone();
             advanced.advance_distributed(up_to);
             self.head.write(ctx, self.slot, &self.key, Some(&advanced));
         }
     }
 
-    /// Adds what it has to record now, as far as there is room.
+    /// Adds the channel's due hook tasks to `builder`. Offline tasks that do not fit are left for a later command.
     fn add_hook_tasks(&self, ctx: &Ctx, index: u32, builder: &mut CommandBuilder) {
         let Some(pending) = self.outgoing.hook_tasks.as_deref() else { return };
         let delivered_to = self.distributed();
@@ -269,7 +291,8 @@ impl Channel {
         builder.parts.push(part);
     }
 
-    /// Its slot is led elsewhere, so it cannot go on. A leader of the slot that hears of it takes the channel over, with its arrears.
+    /// Reports this channel leader to a remote slot leader, because hook tasks cannot be proposed from here. The slot
+    /// leader then takes over the channel and redelivers its backlog.
     pub(super) fn notify_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
         let leader = slots.leader(self.slot).filter(|leader| *leader != ctx.replica());
         if let (Some(to), Some(group)) = (leader, self.group.as_ref().filter(|group| group.is_epoch_committed())) {
@@ -283,12 +306,14 @@ impl Channels {
         self.slab.get_mut(index as usize)?.outgoing.hook_tasks.as_deref_mut()
     }
 
-    /// The end of this turn sees to what is due.
+    /// Handles the hook task timer. The due tasks are proposed at the end of this turn.
     pub const fn on_hook_tasks_timer(&mut self) {
         self.hook_batcher.timer_at = Instant::NEVER;
     }
 
-    /// End of the turn: one command for each slot whose channels have something to record, if it is time. After a quiet while it is at once.
+    /// Runs at the end of a turn. Starts a round if one is due, and proposes the due hook tasks, grouped by slot.
+    ///
+    /// After an idle period, tasks are proposed without delay.
     pub(super) fn flush_hook_tasks(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let now = ctx.now.mono;
         if !ctx.hook_sources.batching.is_empty()
@@ -313,7 +338,7 @@ impl Channels {
         ctx.arm(Timer::HookTasks, &mut batcher.timer_at, deadline);
     }
 
-    /// So many ripe channels record with the next command.
+    /// Takes up to `count` channels from the current round and marks them for the next command.
     fn mark_batch_due(&mut self, ctx: &mut Ctx, count: usize) {
         let due_channels = &mut self.hook_batcher.due_channels;
         for index in due_channels.split_off(due_channels.len().saturating_sub(count)) {
@@ -328,7 +353,7 @@ impl Channels {
     fn propose_hook_tasks(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut builders: BTreeMap<SlotId, CommandBuilder> = BTreeMap::new();
         for index in core::mem::take(&mut ctx.hook_sources.ready) {
-            // The list may name who had this place before.
+            // The list may contain a stale slab index.
             if !self.hook_tasks_mut(index).is_some_and(|pending| core::mem::take(&mut pending.in_ready_list)) {
                 continue;
             }
@@ -363,7 +388,9 @@ impl Channels {
         }
     }
 
-    /// A command of [`Self::flush_hook_tasks`] has its outcome. If that is unknown it is proposed again, which owes nothing twice.
+    /// Handles the outcome of a hook task command, and advances `distributed` for its channels on success.
+    ///
+    /// After any other outcome the tasks are proposed again. This is idempotent and creates no duplicate tasks.
     pub fn on_hook_tasks_applied(&mut self, ctx: &mut Ctx, command_id: u64, outcome: &Outcome) {
         for ChannelPart { index, offline_count, up_to } in
             self.hook_batcher.commands.remove(&command_id).unwrap_or_default()
@@ -413,7 +440,7 @@ mod tests {
         while !batcher.due_channels.is_empty() {
             now = batcher.next_slice_at + Duration::from_millis(3);
             let count = batcher.take_due_count(now);
-            assert!((1..=11).contains(&count), "{count} channels with 25 messages each");
+            assert!((1..=11).contains(&count), "expected 1 to 11 channels (25 messages each) per slice, got {count}");
             batcher.due_channels.truncate(batcher.due_channels.len().saturating_sub(count));
         }
         assert!((round * 8 / 10..round).contains(&now.since(Instant(0))));

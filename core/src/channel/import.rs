@@ -1,5 +1,7 @@
-//! Imported messages at their channel (http-api 21.6). The server that they come from has judged them, and may have stored a resend twice,
-//! so they pass neither the chain nor dedup. Their seq alone decides.
+//! Admits imported messages to their channel (http-api 21.6).
+//!
+//! The source server has already authorized these messages, and it may have stored a resent message twice. They
+//! therefore skip both the authorization chain and deduplication. Only their seq decides whether they are accepted.
 
 use super::Channels;
 use crate::ctx::{Ctx, ack_unstored};
@@ -10,10 +12,12 @@ use alloc::boxed::Box;
 use wukong_proto::ReasonCode;
 
 impl Channels {
+    /// Accepts an imported message if its original seq is the next seq of the channel. Otherwise rejects it with
+    /// `IDEMPOTENCY_CONFLICT`.
     #[cold]
     pub(super) fn admit_imported(&mut self, ctx: &mut Ctx, index: u32, mut event: Box<SendEvent>) {
         let channel = &self.slab[index as usize];
-        // What is ready is appended in this order, or none of it is.
+        // The ready SENDs are appended in order or not at all, so this message's seq is already known.
         let next_seq = channel.last_seq() + channel.admission.ready_len() as u64 + 1;
         let Some(original) = event.original().filter(|original| original.seq == next_seq) else {
             return ack_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
@@ -27,11 +31,13 @@ impl Channels {
     }
 }
 
-/// Gives it back its id and its time. The drift stays that of today, so that it has the same age by both clocks.
+/// Restores the original message id and timestamp of an imported record, and marks the record as imported.
+///
+/// `drift_ms` keeps its current value, so that the message has the same age on the wall clock and on the steady clock.
 #[cold]
 pub(super) fn restore_original(record: &mut Record) {
     let Some(original) = record.extras.as_ref().and_then(|extras| extras.original.as_ref()) else { return };
-    debug_assert_eq!(record.seq, original.seq, "it was admitted for this seq");
+    debug_assert_eq!(record.seq, original.seq, "an imported message must be appended at its original seq");
     (record.message_id, record.timestamp_ms) = (original.message_id, original.timestamp_ms);
     record.extras = Extras { imported: true, ..Extras::default() }.into_non_empty();
 }

@@ -1,5 +1,8 @@
-//! The last stage before the append: checkers outside are asked about a message that is allowed and new (semantics 9.2.3). All of a
-//! sender's messages are asked about at once, and go on in their order; those of others pass.
+//! The last stage before the append: external interceptors check each message that is authorized and is not a duplicate
+//! (semantics 9.2.3).
+//!
+//! The messages of one sender are checked concurrently but continue in their original order. They do not block the
+//! messages of other senders.
 
 use super::Channels;
 use super::admission::AdmittedSend;
@@ -15,10 +18,11 @@ use alloc::collections::VecDeque;
 use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
-/// The payload with which a message may be sent, or why it may not.
+/// The interceptors' decision: the payload to send, which they may have modified, or the reason for the rejection.
 type InterceptResult = Result<Bytes, ReasonCode>;
 
-/// Messages that wait for their verdict, or for that of an earlier one of their sender.
+/// Messages that wait for their own interceptor result, or for the result of an earlier message from the same sender.
+/// The result is `None` until it arrives.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InterceptQueue(VecDeque<(AdmittedSend, Option<InterceptResult>)>);
 
@@ -31,7 +35,8 @@ impl InterceptQueue {
         self.0.drain(..).map(|(a, _)| a)
     }
 
-    /// Nobody fills the channel's queue alone, however many connections they have.
+    /// Returns whether `sender` has reached the per-sender limit. The limit covers all of a user's connections, so that
+    /// one user cannot fill the channel's queue.
     fn is_full_for(&self, sender: &Text) -> bool {
         let limit = limits::INTERCEPT_PER_CHANNEL_MAX;
         self.0.len() >= limit && self.0.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= limit
@@ -41,7 +46,7 @@ impl InterceptQueue {
         self.0.iter().position(|(a, _)| a.event.from_uid == *sender)
     }
 
-    /// Returns the sender of the message, if it still waits.
+    /// Stores the result for a message and returns its sender. Returns `None` if the message is no longer queued.
     fn set_result(&mut self, ctx: &Ctx, message_id: i64, result: InterceptResult) -> Option<Text> {
         let mut position = self.0.iter().position(|(a, _)| a.event.message_id == message_id);
         if ctx.mutant(Mutant::VerdictAppliedToWrongMessage) {
@@ -52,7 +57,7 @@ impl InterceptQueue {
         Some(admitted.event.from_uid.clone())
     }
 
-    /// The sender's first message, if it has its verdict.
+    /// Removes and returns the oldest message of `sender` if its result has arrived.
     fn pop_completed(&mut self, ctx: &Ctx, sender: &Text) -> Option<(AdmittedSend, InterceptResult)> {
         let mut position = self.first_position_of(sender);
         if ctx.mutant(Mutant::InterceptorReordersMessages) {
@@ -64,7 +69,9 @@ impl InterceptQueue {
 }
 
 impl Channels {
-    /// Takes a message that is new, once those who have a say have agreed.
+    /// Passes a new message to the interceptors if any apply to it, and otherwise accepts it.
+    ///
+    /// A message that needs no interception still waits for earlier messages of its sender, to preserve their order.
     #[inline]
     pub(super) fn intercept_and_accept(&mut self, ctx: &mut Ctx, index: u32, mut admitted: AdmittedSend) {
         let channel = &mut self.slab[index as usize];
@@ -88,7 +95,9 @@ impl Channels {
         channel.admission.intercepting.0.push_back((admitted, result));
     }
 
-    /// The checkers have decided.
+    /// Handles the interceptors' result for one message.
+    ///
+    /// Accepts or rejects the sender's queued messages in order, up to the first one that has no result yet.
     pub fn on_intercepted(&mut self, ctx: &mut Ctx, channel_ref: ChannelRef, message_id: i64, result: InterceptResult) {
         let Some(channel) = self.get(channel_ref.index, channel_ref.activation) else { return };
         let Some(sender) = channel.admission.intercepting.set_result(ctx, message_id, result) else { return };
@@ -100,7 +109,7 @@ impl Channels {
                 Ok(payload) if admitted.event.deadline > ctx.now.mono => {
                     self.accept_send(ctx, channel_ref.index, with_payload(ctx, admitted, payload))
                 }
-                // Its owner has answered already.
+                // The deadline has passed, so the connection's owner has already responded to the client.
                 Ok(_) => self.refuse_send(ctx, channel_ref.index, admitted, ReasonCode::SYSTEM_ERROR),
                 Err(reason) => self.refuse_send(ctx, channel_ref.index, admitted, reason),
             }
@@ -108,6 +117,7 @@ impl Channels {
     }
 }
 
+/// Builds the request for the interceptors. Moves the device information out of `event`.
 fn to_send_check(event: &mut SendEvent) -> SendCheck {
     SendCheck {
         message_id: event.message_id,
@@ -123,7 +133,10 @@ fn to_send_check(event: &mut SendEvent) -> SendCheck {
     }
 }
 
-/// A resend is still known by what its sender sent, also at a replica that has only the log (semantics 9.2.4).
+/// Replaces the payload of `admitted` with the one that the interceptors returned.
+///
+/// If the payload changed, the hash of the original payload is stored in the record. A replica that has only the log
+/// can then still recognize a resend (semantics 9.2.4).
 fn with_payload(ctx: &Ctx, mut admitted: AdmittedSend, payload: Bytes) -> AdmittedSend {
     if payload != admitted.event.payload {
         if ctx.mutant(Mutant::ChangedPayloadConflicts) {

@@ -1,5 +1,7 @@
-//! Logs that are read for followers that lag (cluster-and-raft 4.21). Each read may bring a MiB, and a node that was away lags in all
-//! channels at once, so they take turns.
+//! Reads channel logs from the store for lagging followers (cluster-and-raft 4.21).
+//!
+//! Each read can return 1 MiB, and a node that was offline lags in all channels at once. The number of concurrent reads
+//! is therefore limited.
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter};
@@ -13,19 +15,20 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-/// Index of a channel, the number of its replica, and that one's number of the request.
+/// Identifies a log read: the channel's slab index, its replica instance, and the Raft group's request id.
 pub type LogReadId = (u32, u64, u64);
 
-/// See the module.
+/// The log reads that the channels of one shard make for their followers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FollowerReads {
-    /// With the seqs that each asks for.
+    /// Reads that were sent to the store, with the seqs that each one requests.
     in_flight: BTreeMap<LogReadId, RangeInclusive<u64>>,
+    /// Reads that wait because the concurrency limit is reached, oldest first.
     waiting: VecDeque<LogReadId>,
 }
 
 impl FollowerReads {
-    /// Reads the page, or lets the request wait.
+    /// Starts the read, or queues its id if the concurrency limit is reached.
     pub fn start(&mut self, ctx: &mut Ctx, read_id: LogReadId, seqs: RangeInclusive<u64>, query: Query) {
         if self.in_flight.len() >= ctx.config.page_sizes.log_reads as usize {
             return self.waiting.push_back(read_id);
@@ -34,14 +37,16 @@ impl FollowerReads {
         ctx.load(LoadWaiter::ChannelEntries(read_id.0, read_id.1, read_id.2), [query]);
     }
 
-    /// Those that the store has, and those that wait for their turn.
+    /// Returns the number of reads in flight and the number of queued reads.
     pub fn in_flight_counts(&self) -> (usize, usize) {
         (self.in_flight.len(), self.waiting.len())
     }
 }
 
 impl Channels {
-    /// Entries for a follower were read; `None` = the store could not.
+    /// Passes the loaded log entries to the Raft group that requested them, then resumes queued reads.
+    ///
+    /// `results` is `None` if the load failed.
     pub fn on_entries_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -60,7 +65,8 @@ impl Channels {
         });
         self.complete_log_read(ctx, slots, read_id, entries);
         self.log_reads.in_flight.remove(&read_id);
-        // Given nothing, a replica asks again for what its follower lacks by now, unless the link to that one has filled meanwhile.
+        // Complete queued reads with no entries. The Raft group then requests the entries that its follower needs now,
+        // unless the link to that follower has become full.
         while self.log_reads.in_flight.len() < ctx.config.page_sizes.log_reads as usize
             && let Some(next) = self.log_reads.waiting.pop_front()
         {
@@ -68,7 +74,9 @@ impl Channels {
         }
     }
 
-    /// Fills the holes that pruning has left, so that replication never meets one. `more`: the page ended before the seqs did.
+    /// Fills the gaps that pruning left in `stored` with tombstones, so that replication always sees a contiguous log.
+    ///
+    /// `more` is `true` if the page ended before the requested range did.
     fn fill_tombstones(
         &mut self,
         ctx: &mut Ctx,

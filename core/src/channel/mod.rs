@@ -1,13 +1,24 @@
-//! The channel pool and the channel machine at its authority (semantics 2.3, 4.6–4.12).
+//! The channels of a shard, and the state machine of a channel at its authority (semantics 2.3, 4.6–4.12).
 //!
-//! A channel in memory is a replica of its group, which decides what is committed; this machine owns the entries: rows and
-//! indexes at every replica, and at the leader a queue of admitted SENDs, at most one append in flight, promises held until
-//! committed, pushes until accepted.
+//! A channel in memory is one replica of a Raft group. The group decides which entries are committed, and this module
+//! handles their contents. Every replica writes the log rows and their indexes. The leader also queues admitted SENDs,
+//! keeps at most one append in flight, holds each ack until its entry is committed, and keeps each push until it is
+//! accepted.
 //!
-//! Its parts keep their fields to their own files: `Admission` (SENDs that wait), `PolicyCache` (who may send), `Appended` (promises that are
-//! held), `Head` (the head row), `Outgoing` and `Members` (what is handed on, and to whom), `Readers`, `Directory` (rows of participants),
-//! `Control` (governance: assignment and deletion) and `Loading`. An `impl Channel` joins parts by their methods; an `impl Channels` takes
-//! what the shard hands in.
+//! A channel consists of these parts, each with its own file and private fields:
+//!
+//! - `Admission`: SENDs that wait to be appended.
+//! - `PolicyCache`: the data that decides who may send.
+//! - `AppendState`: acks that wait for a commit.
+//! - `HeadState`: the head row.
+//! - `OutgoingQueue`: messages to distribute.
+//! - `MemberCache`: the recipients of those messages.
+//! - `ReadQueue`: reads that wait for the Raft group.
+//! - `Directory`: the membership rows of the participants.
+//! - `ControlState`: leader assignment and deletion.
+//! - `LoadState`: the state of the initial load.
+//!
+//! The methods of `Channel` combine these parts. The methods of `Channels` handle the inputs from the shard.
 
 mod activate;
 mod admission;
@@ -80,53 +91,63 @@ use recipients::MemberCache;
 use slab::Slab;
 use wukong_proto::{ReasonCode, Text};
 
-/// Where a channel is on its way to taking part.
+/// The lifecycle phase of a channel in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Its rows are being read.
+    /// The channel's rows are being loaded.
     Loading,
-    /// Its replica takes part, or it has no log yet.
+    /// The replica participates in its Raft group, or the channel has no log yet.
     Running,
-    /// A damaged row: everything is refused.
+    /// The channel rejects all requests after a failure, such as a corrupt row.
     Stopped,
 }
 
-/// One channel in memory: where it is, when it runs, and its parts, each of which keeps its fields to itself.
+/// One channel in memory: its identity, its scheduling state and its parts.
 ///
-/// Fields lie in memory as they stand here, and in the parts, too: what every message touches first, so that it is few cache lines.
+/// `repr(C)` keeps the fields in declaration order, here and in the parts. The fields that every message uses come
+/// first, so that a message touches few cache lines.
 #[repr(C)]
 #[derive(Clone, Debug)]
 struct Channel {
-    /// None until its log is read, and while it has none.
+    /// The Raft group. `None` until the log is loaded, and while the channel has no log.
     group: Option<Box<RaftGroup>>,
+    /// A unique number assigned when the channel is loaded. It distinguishes channels that reuse the same slab index.
     activation: u64,
-    /// Number of the replica in memory: what was begun for another one is not for it.
+    /// Identifies the current Raft replica in memory. Results of operations that an earlier instance started are
+    /// ignored.
     replica_instance: u64,
+    /// The time of the last activity, from which the idle timeouts count.
     last_active: Instant,
+    /// The time for which the channel's timer is armed, or `Instant::NEVER`.
     timer_at: Instant,
-    /// When SENDs that could not be judged yet, and arrears that could not be read, are looked at again.
+    /// The time at which to retry deferred work, such as SENDs that could not be authorized yet and a redelivery
+    /// backlog that could not be read.
     retry_at: Instant,
     slot: SlotId,
     phase: Phase,
-    /// Why it is stopped, if the store is to blame.
+    /// The store fault that stopped the channel, if any.
     fault: Option<StoreFault>,
-    /// This replica leads.
+    /// Whether this replica is the leader of the channel.
     leading: bool,
-    /// It began to lead while the slot was led elsewhere, and that has not changed.
+    /// Whether this replica became the leader while another node led the slot, and that is still the case.
     non_colocated: bool,
-    /// It was taken up as a dirty one, so it is again if the store could not read it just then.
+    /// Whether the channel was activated because it was dirty. Such a channel is activated again if an I/O error stops
+    /// it.
     from_dirty_list: bool,
+    /// Whether the channel is in `Ctx::run_queue`.
     scheduled: bool,
+    /// Whether the channel is in `Ctx::flush_channels`, the list of channels that append at the end of the turn.
     in_flush_list: bool,
     open_state: OpenState,
-    /// Writes in flight. What is read of a log counts as durable, so it is not read again before they are.
+    /// The number of writes in flight. Entries loaded from the log count as durable, so the log must not be reloaded
+    /// before these writes finish.
     writes_in_flight: u32,
-    /// Loads under way that keep rows of the slot in memory.
+    /// The number of loads in flight that pin rows of the slot in memory.
     loads_in_flight: u8,
     admission: Admission,
     append_state: AppendState,
     outgoing: OutgoingQueue,
-    /// The record and lists, as far as SENDs were judged by them.
+    /// The parts of the channel's record and lists that were loaded to authorize SENDs.
     policy: Box<PolicyCache>,
     key: ChannelKey,
     head: HeadState,
@@ -138,38 +159,43 @@ struct Channel {
 }
 
 /// All channels of one shard that are in memory.
+///
+/// A channel is addressed by its slab index, which is the `index` parameter of many methods.
 #[derive(Clone, Debug)]
 pub struct Channels {
+    /// The slab index of each channel.
     by_key: Map<ChannelKey, u32>,
     slab: Slab<Channel>,
     dedup: DedupCache,
     next_activation: u64,
-    /// What all replicas of channels share.
+    /// The Raft configuration that all channel replicas share.
     group_config: Option<Arc<GroupConfig>>,
-    /// Inputs that handling outputs gave; handled after them.
+    /// Raft inputs produced while outputs were being handled, each with its channel's index. They are processed after
+    /// those outputs.
     deferred_inputs: VecDeque<(u32, Input)>,
-    /// Entries of the proposal that is being made, in order.
+    /// The entries of the proposal that is being built, in order.
     staged: VecDeque<append::StagedEntry>,
     row_encoder: rows::RowEncoder,
-    /// A step is being carried out.
+    /// Whether `step` is running. Nested calls add their input to `deferred_inputs`.
     stepping: bool,
+    /// The channel reads that are in flight.
     pub reads: read::Reads,
     streams: stream::Streams,
     obsolete_logs: Reclaimer<purge::ObsoleteLog>,
     pruner: prune::Pruner,
-    /// For keys that are made per entry.
+    /// A reusable buffer for the keys that are built for each entry.
     scratch: bytes::BytesMut,
-    /// Led here, and stepped while a link was full.
+    /// The indexes of channels that were stepped as leaders while a link was full.
     paused: BTreeSet<u32>,
     open_limiter: open_limiter::OpenLimiter,
     recent_cache: recent_cache::RecentCache,
     hook_batcher: hook_tasks::HookTaskBatcher,
     push_scheduler: dispatch::PushScheduler,
-    /// Where room was looked for last.
+    /// The slab index at which the last scan for an evictable channel stopped.
     evict_cursor: usize,
-    /// Channels found dirty at boot and waiting for room.
+    /// Dirty channels that could not be activated yet for lack of capacity.
     pub activation_backlog: VecDeque<ChannelKey>,
-    /// In a cluster they wait for their turn first.
+    /// Dirty channels that wait for rate-limited activation. Used only in a cluster.
     dirty_queue: VecDeque<dirty::DirtyTask>,
     dirty_timer_at: Instant,
     peer_up: peer_up::PeerUpNotifier,
@@ -177,6 +203,9 @@ pub struct Channels {
 }
 
 impl Channels {
+    /// Creates an empty set of channels.
+    ///
+    /// The first two `seeds` are for the dedup cache, and the third is for the hasher of the channel map.
     pub fn new(config: &crate::config::ShardConfig, seeds: [u64; 3]) -> Self {
         Self {
             by_key: Map::with_hasher(hasher(seeds[2])),
@@ -207,17 +236,19 @@ impl Channels {
         }
     }
 
+    /// Returns the number of channels in memory.
     #[must_use]
     pub fn len(&self) -> usize {
         self.slab.len()
     }
 
+    /// Returns whether no channel is in memory.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slab.is_empty()
     }
 
-    /// What channels have under way, or wait for.
+    /// Returns labeled counts of the work that is in flight or queued. All counts are zero when the shard is idle.
     pub fn in_flight_counts(&self) -> [(&'static str, usize); 11] {
         let (events, leaked_bytes) = self.streams.in_flight_counts();
         let (log_reads_in_flight, log_reads_waiting) = self.log_reads.in_flight_counts();
@@ -236,41 +267,49 @@ impl Channels {
         ]
     }
 
-    /// Bytes of messages that are being written, and are in memory only.
+    /// Returns the number of bytes of streamed text that is buffered in memory.
     #[must_use]
     pub const fn stream_bytes(&self) -> usize {
         self.streams.bytes()
     }
 
-    /// The channel's (committed seq, distributed seq), if it is in memory and serves.
+    /// Returns the channel's high watermark (last committed seq) and its last distributed seq.
+    ///
+    /// Returns `None` if the channel is not in memory or has no Raft group.
     #[must_use]
     pub fn watermarks(&self, key: &ChannelKey) -> Option<(u64, u64)> {
         let group = self.slab[*self.by_key.get(key)? as usize].group.as_ref()?;
         Some((group.hw(), group.distributed()))
     }
 
-    /// The generation of the log in memory.
+    /// Returns the generation of the channel's log, or `None` if the channel is not in memory or has no Raft group.
     #[must_use]
     pub fn generation(&self, key: &ChannelKey) -> Option<u64> {
         let channel = &self.slab[*self.by_key.get(key)? as usize];
         channel.group.as_ref().map(|_| channel.head.row().generation)
     }
 
-    /// Whether this replica leads the channel.
+    /// Returns whether the channel is in memory and this replica is its leader.
     #[must_use]
     pub fn is_leader(&self, key: &ChannelKey) -> bool {
         self.by_key.get(key).is_some_and(|i| self.slab[*i as usize].leading)
     }
 
+    /// Returns the channel at `index`, unless it was evicted since `activation`.
     fn get(&mut self, index: u32, activation: u64) -> Option<&mut Channel> {
         self.slab.get_mut(index as usize).filter(|c| c.activation == activation)
     }
 
+    /// Returns the channel at `index` if its replica is still `replica_instance`.
     fn get_by_instance(&mut self, index: u32, replica_instance: u64) -> Option<&mut Channel> {
         self.slab.get_mut(index as usize).filter(|c| c.replica_instance == replica_instance)
     }
 
-    /// A SEND arrived at its channel's authority.
+    /// Handles a SEND that arrived at its channel's authority.
+    ///
+    /// Activates the channel if necessary and queues the SEND for admission. The SEND is rejected if the shard or the
+    /// channel is overloaded. A forwarded SEND is returned to its owner if the slot's leadership has changed or is
+    /// being transferred.
     pub fn on_send(&mut self, ctx: &mut Ctx, slots: &mut Slots, mut event: Box<SendEvent>) {
         let Some(key) = &event.channel else {
             return ack_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
@@ -285,7 +324,8 @@ impl Channels {
                 return ctx.finish_send(&event, SendOutcome::Moved);
             }
         }
-        // Taking it up would write, too. Where it is served a repetition still finds its message.
+        // Activating the channel would write to disk too. If this replica already leads the channel, the SEND
+        // continues, so that a resend can still be acked as a duplicate.
         if ctx.space_low && !self.is_leader(key) {
             ctx.counters.space_refusals += 1;
             return ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
@@ -311,7 +351,9 @@ impl Channels {
         channel.schedule(ctx, index);
     }
 
-    /// A channel's record or a list changed, and so what holds for its commands.
+    /// Updates the policy and member caches after a channel's record or one of its lists changed.
+    ///
+    /// The change also applies to the channel's command channel.
     pub fn on_record_changed(&mut self, ctx: &Ctx, key: &ChannelKey, record: &ChannelRecord) {
         let command_key = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         for key in [key, &command_key] {
@@ -323,7 +365,8 @@ impl Channels {
         }
     }
 
-    /// The rows of a slot were replaced by those of a snapshot: nothing that was read of them holds.
+    /// Invalidates everything cached from the rows of `slot` after a snapshot replaced them, and scans the slot for
+    /// messages to prune.
     pub fn on_slot_restored(&mut self, ctx: &mut Ctx, slot: SlotId) {
         for (_, channel) in &mut self.slab {
             if channel.slot == slot {
@@ -337,14 +380,18 @@ impl Channels {
         self.pruner.scan(ctx, &[slot]);
     }
 
-    /// What judging SENDs needs was read; `None` = the store could not.
+    /// Resumes admission after the rows needed to authorize SENDs were loaded.
+    ///
+    /// `results` is `None` if the load failed. The queued SENDs are then rejected.
     pub fn on_policy_loaded(&mut self, ctx: &mut Ctx, index: u32, activation: u64, results: Option<Vec<QueryResult>>) {
         let Some(channel) = self.get(index, activation) else { return };
         let result = channel.policy.on_loaded(ctx, results);
         self.resume_admission(ctx, index, result);
     }
 
-    /// The same of a person's lists.
+    /// Resumes admission in a person channel after the recipient's lists were checked for `sender`.
+    ///
+    /// If the recipient's slot is not ready yet, the check is retried later.
     pub fn on_contact_checked(
         &mut self,
         ctx: &mut Ctx,
@@ -376,7 +423,9 @@ impl Channels {
         channel.schedule(ctx, index);
     }
 
-    /// Runs one channel: admits queued events, then pushes what is committed. Returns the events handled.
+    /// Runs one channel: admits its queued SENDs, then distributes its committed messages.
+    ///
+    /// Returns the number of events handled.
     pub fn run(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         let Some(channel) = self.slab.get_mut(index as usize) else {
             return 0;
@@ -431,6 +480,7 @@ impl Channel {
         }
     }
 
+    /// Adds the channel to the shard's run queue, unless it is already there.
     fn schedule(&mut self, ctx: &mut Ctx, index: u32) {
         if !self.scheduled {
             self.scheduled = true;
@@ -438,7 +488,7 @@ impl Channel {
         }
     }
 
-    /// How others address it; `index` is its own.
+    /// Returns the handle that other components use to address this channel. `index` is the channel's slab index.
     const fn to_ref(&self, index: u32) -> ChannelRef {
         ChannelRef { index, activation: self.activation }
     }
@@ -447,26 +497,29 @@ impl Channel {
         self.head.row().channel_no
     }
 
-    /// Everything committed at this replica.
+    /// Returns the high watermark: the last seq that this replica knows to be committed.
     fn hw(&self) -> u64 {
         self.group.as_ref().map_or(0, |g| g.hw())
     }
 
-    /// End of its log.
+    /// Returns the seq of the last entry in the log, committed or not.
     fn last_seq(&self) -> u64 {
         self.group.as_ref().map_or(0, |g| g.log().end().index)
     }
 
+    /// Returns the last seq that was distributed to the recipients.
     fn distributed(&self) -> u64 {
         self.group.as_ref().map_or(0, |g| g.distributed())
     }
 
-    /// An append of this leader is not committed.
+    /// Returns whether this leader has an append that is not committed yet.
     fn is_appending(&self) -> bool {
         self.append_state.last_seq() > self.hw()
     }
 
-    /// Takes SENDs. What came from another leader must be durable first: keys are looked up on disk.
+    /// Returns whether the channel can admit SENDs.
+    ///
+    /// Entries received from an earlier leader must be durable first, because their dedup keys are looked up on disk.
     fn is_serving(&self) -> bool {
         let caught_up = |g: &RaftGroup| !self.admission.was_follower() || g.durable().epoch == g.epoch();
         self.phase == Phase::Running && self.leading && self.group.as_deref().is_some_and(caught_up)

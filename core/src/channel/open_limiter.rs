@@ -1,6 +1,9 @@
-//! Channels that begin with a client's message. One costs as much as six messages in a channel that is there, and needs several writes
-//! one after the other. Hundreds that one user opens at once would go through them in step, and everybody's message would wait for
-//! turns and writes that are full of them. So a user opens a few at a time; the others wait here, where they cost nothing.
+//! Limits the number of channels that one user opens concurrently. A client opens a channel by sending the first
+//! message to it.
+//!
+//! Opening a channel costs as much as six messages to an existing channel and needs several sequential writes. If one
+//! user opened hundreds of channels at once, they would fill the same turns and write batches and delay all other
+//! messages. Channels above the limit wait here, where they cause no work.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::Ctx;
@@ -13,39 +16,44 @@ use alloc::vec::Vec;
 use slab::Slab;
 use wukong_proto::Text;
 
-/// Where a channel is that begins with a client's message.
+/// The progress of a channel that a client's message opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OpenState {
-    /// It is there, or nobody opens it.
+    /// The channel is already open, or no client is opening it.
     Idle,
+    /// The channel waits until other channels of the same user are open.
     Waiting,
+    /// The channel is being opened and counts toward its user's limit.
     InProgress,
 }
 
-/// Index and activation of a channel.
+/// The slab index and the activation number of a channel.
 type ChannelHandle = (u32, u64);
 
+/// The channels that one user is opening.
 #[derive(Clone, Debug, Default)]
 struct UserOpens {
     in_progress: Vec<ChannelHandle>,
     waiting: VecDeque<ChannelHandle>,
 }
 
-/// Who opens channels of this shard.
+/// Tracks which users are opening channels on this shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OpenLimiter {
     by_user: BTreeMap<Text, UserOpens>,
-    /// Who opens which.
+    /// The uid of the user who opens each channel.
     by_channel: BTreeMap<ChannelHandle, Text>,
 }
 
 impl OpenLimiter {
-    /// Channels that somebody opens.
+    /// Returns the number of channels that are being opened or wait to be opened.
     pub fn len(&self) -> usize {
         self.by_channel.len().max(self.by_user.len())
     }
 
-    /// A channel leaves memory, whatever became of it. Those that wait for it look themselves.
+    /// Stops tracking a channel, for example because it is evicted.
+    ///
+    /// This does not start the user's next channel. Waiting channels check for a free permit on their own timers.
     pub fn remove(&mut self, handle: ChannelHandle) {
         let Some(uid) = self.by_channel.remove(&handle) else { return };
         let Some(user_opens) = self.by_user.get_mut(&uid) else { return };
@@ -58,7 +66,10 @@ impl OpenLimiter {
 }
 
 impl Channels {
-    /// What the slot says of a channel is known. False: it has to be opened, and waits for others that the same user opens.
+    /// Returns whether the activation of a channel may continue. Called after the channel's assignment was loaded from
+    /// the slot.
+    ///
+    /// Returns `false` if the channel is new and must wait for other channels that the same user is opening.
     pub(super) fn try_open(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         let channel = &mut self.slab[index as usize];
         if !channel.control.is_unassigned() {
@@ -84,7 +95,7 @@ impl Channels {
         false
     }
 
-    /// Something has happened to a channel that may have been all that its opening needed.
+    /// Starts the user's next waiting channels if this channel has finished opening.
     pub(super) fn check_open_done(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         if channel.open_state == OpenState::InProgress && !channel.is_opening() {
@@ -93,7 +104,8 @@ impl Channels {
         }
     }
 
-    /// A channel that waits looks itself, too: whoever was before it may have ended in any way.
+    /// Lets a waiting channel check for a free permit. This is needed because the channels before it can fail or be
+    /// evicted without starting it.
     pub(super) fn on_opening_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         if self.slab[index as usize].open_state == OpenState::Waiting {
             self.slab[index as usize].schedule_open_retry(ctx, index);
@@ -101,7 +113,7 @@ impl Channels {
         }
     }
 
-    /// Opens what the user of this channel has waiting, as far as they may.
+    /// Starts the waiting channels of the user who opens the channel at `index`, up to the per-user limit.
     fn open_next(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let Self { open_limiter: OpenLimiter { by_user, by_channel }, slab, .. } = self;
         let handle = (index, slab[index as usize].activation);
@@ -137,7 +149,7 @@ impl Channels {
 }
 
 impl Channel {
-    /// It is not there yet, and somebody sees to it that it will be.
+    /// Returns whether this shard manages the channel and the channel is neither ready nor stopped.
     fn is_opening(&self) -> bool {
         self.control.is_managed() && self.phase != Phase::Stopped && !(self.leading && self.directory.is_ready())
     }

@@ -1,6 +1,8 @@
-//! A process is linked anew, or has restored a snapshot, and the channels that are led here call it if it lacks something
-//! (cluster-and-raft 4.19). They take turns: all at once they would stand before the beats of slots on the link, and have the process
-//! load more channels than it can in a beat's time.
+//! Notifies channel leaders that a peer has reconnected or restored a snapshot, so that they contact the peer if it is
+//! missing entries (cluster-and-raft 4.19).
+//!
+//! The channels are notified one page at a time. Otherwise their messages would delay the slots' heartbeats on the
+//! link, and the peer would have to load more channels than it can in one heartbeat interval.
 
 use super::Channels;
 use crate::ctx::{Ctx, Timer};
@@ -11,10 +13,10 @@ use crate::raft::group::Input;
 use crate::slot::Slots;
 use crate::time::Instant;
 
-/// See the module.
+/// The progress of the peer-up notifications of one shard.
 #[derive(Clone, Debug)]
 pub(super) struct PeerUpNotifier {
-    /// For each who is back, the index of the next channel to be told.
+    /// The slab index of the next channel to notify, for each peer that is up again.
     next_index: BTreeMap<Replica, usize>,
     timer_at: Instant,
 }
@@ -30,13 +32,14 @@ impl PeerUpNotifier {
 }
 
 impl Channels {
-    /// The first page of channels hears of it now.
+    /// Starts notifying the channels led by this shard that `peer` is up. The first page of channels is notified
+    /// immediately, and the rest on a timer.
     pub fn on_peer_up(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: Replica) {
         self.peer_up.next_index.remove(&peer);
         self.notify_peer_up(ctx, slots, peer, 0);
     }
 
-    /// The next page is due.
+    /// Notifies the next page of channels about each peer that is up again.
     pub fn on_peer_up_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.peer_up.timer_at = Instant::NEVER;
         for (peer, from) in core::mem::take(&mut self.peer_up.next_index) {
@@ -44,6 +47,7 @@ impl Channels {
         }
     }
 
+    /// Notifies one page of channel leaders, starting at slab index `from`. Arms the timer if more remain.
     fn notify_peer_up(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: Replica, from: usize) {
         let mut remaining = ctx.config.page_sizes.peer_up;
         for index in from..self.slab.capacity() {

@@ -1,5 +1,7 @@
-//! What a channel's authority keeps of its record and lists, so that most SENDs are judged without a read (semantics 4.6.9). All of
-//! it is void with the change that touches it, before that change is answered.
+//! Caches a channel's record and list entries at its authority, so that most SENDs are authorized without a store read
+//! (semantics 4.6.9).
+//!
+//! A change invalidates the cached data before the change is acknowledged.
 
 use super::chain::{self, StageResult};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
@@ -16,41 +18,48 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// What the lists of a channel say of one sender.
+/// The lists of a channel that contain one sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SenderMetadata {
+    /// Whether the sender is on the member list.
     pub member: bool,
+    /// Whether the sender is on the deny list.
     pub denied: bool,
+    /// Whether the sender is on the allow list.
     pub allowed: bool,
 }
 
-/// What becomes of a SEND, as far as the channel's rules go.
+/// The result of authorizing a SEND against the channel's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SendDecision {
     Allow,
     Reject(ReasonCode),
-    /// Something has to be read or renewed first, which was asked for.
+    /// The SEND must wait for a load or a lease renewal, which has been requested.
     Wait,
-    /// Only the lease of the system accounts is missing, which other senders may not need.
+    /// The SEND must wait only for the lease on the system uids. SENDs of other senders may not need that lease.
     WaitForSystemUids,
 }
 
-/// See the module.
+/// The cached data that one channel needs to authorize SENDs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PolicyCache {
-    /// The record was read.
+    /// Whether the channel's record has been loaded.
     loaded: bool,
+    /// Whether the channel has a record.
     exists: bool,
     flags: ChannelFlags,
+    /// The head of each list, indexed by `ListKind`.
     lists: [ListHead; 3],
-    /// Of types with lists.
+    /// The list entries of recent senders. Used only by channel types that have lists.
     senders: BTreeMap<Text, SenderMetadata>,
-    /// Of person channels: about the first party of the id as a sender, and about the second.
+    /// The contact check results of a person channel: index 0 applies when the first uid in the channel id sends, and
+    /// index 1 when the second does.
     contacts: [Option<ContactMetadata>; 2],
-    /// Something is being read: the senders, in the order of the load.
+    /// `Some` while a load or contact check is in flight. Holds the senders being loaded, in query order.
     loading: Option<Vec<Text>>,
-    /// Raised by every change: what was read before is not kept.
+    /// Incremented on every change, so that the results of older loads are discarded.
     version: u64,
+    /// The value of `version` when the current load started.
     load_version: u64,
 }
 
@@ -62,7 +71,7 @@ impl PolicyCache {
         self.lists = record.map_or_else(Default::default, |r| r.lists);
     }
 
-    /// The record or a list changed.
+    /// Stores the new record and invalidates the cached senders, after the record or a list changed.
     pub fn on_record_changed(&mut self, ctx: &Ctx, record: &ChannelRecord) {
         self.set_record(Some(record));
         if ctx.mutant(Mutant::SenderCacheNotInvalidated) {
@@ -72,7 +81,7 @@ impl PolicyCache {
         self.version += 1;
     }
 
-    /// All of it may be otherwise now.
+    /// Invalidates the cached record and senders.
     pub fn invalidate(&mut self) {
         self.loaded = false;
         self.senders.clear();
@@ -83,7 +92,7 @@ impl PolicyCache {
         self.loaded
     }
 
-    /// There is a record.
+    /// Returns whether the channel has a record.
     pub const fn exists(&self) -> bool {
         self.exists
     }
@@ -100,12 +109,15 @@ impl PolicyCache {
         self.senders.get(uid)
     }
 
-    /// About a party of a person channel as a sender.
+    /// Returns the cached contact check for a sender in a person channel. `party` is the sender's position in the
+    /// channel id, 0 or 1.
     pub const fn contact(&self, party: usize) -> Option<ContactMetadata> {
         self.contacts[party]
     }
 
-    /// Judges a SEND with what is known.
+    /// Authorizes a SEND with the cached data. Requests any data or lease that is missing.
+    ///
+    /// `queued` holds the SENDs that follow, whose senders are loaded in the same batch.
     pub fn authorize<'a>(
         &mut self,
         ctx: &mut Ctx,
@@ -123,7 +135,7 @@ impl PolicyCache {
             ctx,
         };
         let stage_result = chain::authorize(&send);
-        // Also before a question, so that both share a round trip.
+        // Check the leases even if data is missing, so that the renewal and the request share one round trip.
         let lease_wait =
             if ctx.config.is_standalone() { None } else { check_leases(ctx, (slot, key), event, stage_result) };
         match (stage_result, lease_wait) {
@@ -140,7 +152,8 @@ impl PolicyCache {
         }
     }
 
-    /// Reads what judging `first`, and whoever else is queued, needs.
+    /// Starts loading the data needed to authorize `first_sender` and the senders in `queued`. Does nothing if a load
+    /// is already in flight.
     fn load_metadata<'a>(
         &mut self,
         ctx: &mut Ctx,
@@ -191,12 +204,17 @@ impl PolicyCache {
         ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
     }
 
-    /// The rows were read; `None` = the store could not: judged SENDs are refused, and asked about again with the next one.
+    /// Caches the loaded record or list entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the load failed or the record is corrupt. The caller then rejects the queued SENDs, and the next SEND
+    /// starts a new load.
     pub fn on_loaded(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Result<(), ()> {
         let Some(senders) = self.loading.take() else { return Ok(()) };
         let Ok(rows) = QueryResult::rows(results) else { return Err(()) };
         if self.load_version != self.version {
-            // Void meanwhile: asked again by whoever waits.
+            // The cache was invalidated during the load. The waiting SEND starts a new load.
             return Ok(());
         }
         if !self.loaded {
@@ -214,7 +232,11 @@ impl PolicyCache {
         Ok(())
     }
 
-    /// What a person's lists say of the sender.
+    /// Caches the result of checking `sender` against the recipient's lists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the recipient's lists could not be read.
     pub fn on_contact_checked(&mut self, key: &ChannelKey, sender: &Text, contact: ContactMetadata) -> Result<(), ()> {
         self.loading = None;
         if contact.unreadable {
@@ -227,14 +249,17 @@ impl PolicyCache {
     }
 }
 
-/// `None`: all that a verdict rests on still holds. Every lease that it needs is renewed, also when an earlier one is cold.
+/// Checks the leases on all cached data that the decision for `event` depends on. Returns `None` if they are valid, and
+/// otherwise how the SEND must wait.
+///
+/// Every required lease is renewed, even if an earlier one has already been found expired.
 fn check_leases(
     ctx: &mut Ctx,
     (slot, key): (SlotId, &ChannelKey),
     event: &SendEvent,
     stage_result: StageResult,
 ) -> Option<SendDecision> {
-    // The channel's own record and lists are old, too, once its slot has another leader.
+    // The channel's own record and lists are also stale once its slot has another leader.
     let mut leases_valid = ctx.check_lease(ctx.config.node) && ctx.slot_leader(slot).shard == ctx.me();
     if event.system {
         return (!leases_valid).then_some(SendDecision::Wait);
@@ -245,7 +270,8 @@ fn check_leases(
     if let Some(recipient) = recipient.filter(|_| !exempt) {
         leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard.node());
     }
-    // What passes anyway does not depend on who is a system account, so the leader of slot 0 does not hold up everybody.
+    // A SEND that is allowed anyway does not depend on the system uids. An unavailable leader of slot 0 therefore does
+    // not block all senders.
     let needs_system_uids = (exempt || matches!(stage_result, StageResult::Reject(_)) || is_intercepted(ctx, event))
         && !ctx.check_system_lease();
     if leases_valid { needs_system_uids.then_some(SendDecision::WaitForSystemUids) } else { Some(SendDecision::Wait) }

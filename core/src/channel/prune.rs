@@ -1,7 +1,10 @@
-//! The rows of deleted messages go, at each replica by itself (semantics 6.9). Readers do not wait for this: they go by the slot's row.
+//! Removes the rows of deleted messages from the store. Each replica prunes independently (semantics 6.9).
 //!
-//! A row goes when it is handed on here, and when this process has known for `prune_delay` that it exists, so that a resend still finds
-//! its message. What was pruned is noted when a job ends; one that a crash cut short begins again, and finds less.
+//! Reads do not depend on pruning, because they use the slot's `Deletions` row. A row is pruned once this replica has
+//! it marked as distributed and this process has known about it for `prune_delay`. The delay lets a resend still find
+//! its original message.
+//!
+//! The pruned seqs are recorded when a job ends. A job that a crash interrupted starts again and finds fewer rows.
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
@@ -19,30 +22,33 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a job reads next.
+/// The data that a prune job reads next.
 #[derive(Clone, Debug)]
 enum PruneStage {
+    /// The sets of deleted and of already pruned seqs.
     Deletions,
+    /// The channel's head row and assignment.
     Head,
-    /// The log from this seq on.
+    /// A page of the log, starting at this seq.
     Rows(u64),
-    /// The dedup rows of these messages; then the log from this seq on.
+    /// The dedup rows of these messages. The number is the seq at which the next log page starts, or `u64::MAX` after
+    /// the last page.
     DedupKeys(Vec<Record>, u64),
 }
 
-/// One log, by its slot and generation.
+/// A job that prunes one log, identified by its slot and generation.
 #[derive(Clone, Debug)]
 struct PruneJob {
     id: JobId,
-    /// Messages up to this seq have had their delay.
+    /// The last seq for which the prune delay has passed.
     prunable_to: u64,
     stage: PruneStage,
     deleted: Deletions,
     pruned: SeqSet,
     channel_no: ChannelNo,
-    /// What goes this time.
+    /// The seqs that this job prunes.
     to_prune: SeqSet,
-    /// Dedup keys of the page under way that no newer message has taken since.
+    /// The dedup keys of the current page that no newer message has reused since the page was read.
     dedup_keys: BTreeSet<Bytes>,
 }
 
@@ -101,7 +107,8 @@ impl PruneJob {
         keys::dedup(self.id.0, self.channel_no, &record.from_uid, &record.client_msg_no)
     }
 
-    /// Takes what was read. `None`: the job is over for now.
+    /// Processes the rows loaded for the current stage. Returns the next stage, or `None` if the job can do nothing
+    /// more now.
     fn advance(
         &mut self,
         ctx: &mut Ctx,
@@ -111,7 +118,8 @@ impl PruneJob {
         let first = rows.first().map(|(_, row)| row);
         Ok(match core::mem::replace(&mut self.stage, PruneStage::Deletions) {
             PruneStage::Deletions => {
-                // While a snapshot is put in place there may be none. The slot's list is read again afterwards.
+                // The row may be missing while a snapshot is being installed. The slot's list is scanned again
+                // afterward.
                 let Some(row) = first else { return Ok(None) };
                 self.deleted = Deletions::decode(row)?;
                 self.pruned = QueryResult::decode_row(extra_results.pop()).ok().flatten().unwrap_or_default();
@@ -121,7 +129,7 @@ impl PruneJob {
                 if QueryResult::decode_row::<Assignment>(extra_results.pop())?
                     .is_some_and(|a| a.last_stale_generation() >= self.id.1)
                 {
-                    // The log goes as a whole.
+                    // The log is obsolete and is purged as a whole.
                     self.pruned = self.deleted.seqs.clone();
                 }
                 let head = first.map(ChannelHead::decode).transpose()?.filter(|head| head.generation == self.id.1);
@@ -135,7 +143,7 @@ impl PruneJob {
                 self.to_prune.runs().first().map(|run| PruneStage::Rows(run.start))
             }
             PruneStage::Rows(_) => Some(self.on_log_page(ctx, &rows, more)?),
-            // The channel was deleted meanwhile.
+            // The head row is gone, so the channel was deleted in the meantime.
             PruneStage::DedupKeys(..) if first.is_none() => None,
             PruneStage::DedupKeys(records, next) => {
                 records.iter().zip(extra_results).for_each(|(record, dedup)| self.delete_message(ctx, record, dedup));
@@ -149,13 +157,15 @@ impl PruneJob {
         })
     }
 
+    /// Selects the messages to prune from a page of the log, and returns the stage that loads their dedup rows.
     fn on_log_page(&mut self, ctx: &Ctx, rows: &[(Bytes, Bytes)], more: bool) -> Result<PruneStage, CorruptRow> {
         let (mut records, mut seq) = (Vec::new(), 0);
         for (key, row) in rows {
             seq = keys::parse_log_seq(key).ok_or(CorruptRow)?;
             let should_prune = self.to_prune.contains(seq);
             let should_prune = ctx.mutate(Mutant::PruneRemovesLiveRows, should_prune, true);
-            // Of a damaged row the id is not known: what finds it finds nothing.
+            // The message id of a corrupt row is unknown, so its index row remains. A lookup through that index row
+            // finds no message.
             records
                 .extend(should_prune.then(|| Record::decode(seq, row).unwrap_or(Record { seq, ..Record::default() })));
         }
@@ -163,10 +173,12 @@ impl PruneJob {
         Ok(PruneStage::DedupKeys(records, if more { self.to_prune.first_inside(seq + 1) } else { u64::MAX }))
     }
 
-    /// The sender's row stays: it says how far they have read.
+    /// Deletes the log row of a message and its index rows. The sender row is kept, because it records how far the
+    /// sender has read.
     fn delete_message(&self, ctx: &mut Ctx, record: &Record, dedup: QueryResult) {
         let (slot, key) = (self.id.0, self.dedup_key(record));
-        // A leader that has pruned the message takes a resend for a new one, which this replica may have already.
+        // A leader that has pruned this message treats a resend as a new message. This replica may already have that
+        // new message, which then owns the dedup row.
         let owns_dedup_row =
             QueryResult::decode_row::<DedupRow>(Some(dedup)).ok().flatten().is_some_and(|row| row.seq == record.seq);
         let owns_dedup_row = ctx.mutate(Mutant::PruneRemovesNewerDedupKey, owns_dedup_row, true);
@@ -181,14 +193,16 @@ impl PruneJob {
     }
 }
 
-/// The logs of a shard that have rows to lose.
+/// Schedules the prune jobs of one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Pruner {
     jobs: Reclaimer<PruneJob>,
-    /// Those of which more was deleted, and which are looked at next.
+    /// Logs with new deletions that wait for a job.
     queued: BTreeSet<JobId>,
-    /// Those that have their delay: until when, and for which seqs.
+    /// Jobs that wait for the prune delay, oldest first: the due time, the log, and the last seq that can then be
+    /// pruned.
     delayed: VecDeque<(Instant, JobId, u64)>,
+    /// The logs in `delayed`.
     delayed_ids: BTreeSet<JobId>,
     timer_at: Instant,
 }
@@ -205,14 +219,15 @@ impl Pruner {
         self.jobs.len() + self.queued.len() + self.delayed.len()
     }
 
-    /// Looks for what is deleted in these slots.
+    /// Scans `slots` for logs with deleted messages. Does nothing if pruning is disabled.
     pub fn scan(&mut self, ctx: &mut Ctx, slots: &[SlotId]) {
         if ctx.config.prune_delay.is_some() {
             self.jobs.scan_lists(ctx, slots);
         }
     }
 
-    /// A message that came from a leader has this dedup key now.
+    /// Prevents the current job from deleting the dedup row `key`, because a message just received from the leader
+    /// reuses it.
     pub fn preserve_dedup_key(&mut self, key: &[u8]) {
         if let Some(job) = self.jobs.current_mut() {
             job.dedup_keys.remove(key);
@@ -226,7 +241,7 @@ impl Pruner {
         }
     }
 
-    /// Hands the reclaimer its next job, if it has none.
+    /// Gives the reclaimer its next job if it has none. Arms the delay timer if no job is due.
     fn start_next_job(&mut self, ctx: &mut Ctx) {
         while self.jobs.is_empty() {
             if let Some((_, id, prunable_to)) = self.delayed.pop_front_if(|(at, ..)| *at <= ctx.now.mono) {
@@ -243,13 +258,16 @@ impl Pruner {
 }
 
 impl Channels {
-    /// Logs with deleted messages whose rows may still be there.
+    /// Returns the number of logs that may still hold rows of deleted messages.
     #[must_use]
     pub fn unpruned_log_count(&self) -> usize {
         self.pruner.len()
     }
 
-    /// The slot has applied that more of a log is deleted.
+    /// Handles newly deleted messages after the slot has applied the deletion. `id` is the slot and generation of the
+    /// log.
+    ///
+    /// Queues the log for pruning and makes the channel's reads skip the deleted messages.
     pub fn on_messages_deleted(&mut self, ctx: &mut Ctx, key: &ChannelKey, id: JobId) {
         if ctx.config.prune_delay.is_some() && !self.pruner.delayed_ids.contains(&id) {
             self.pruner.queued.insert(id);
@@ -261,6 +279,7 @@ impl Channels {
         self.record_deletions(key);
     }
 
+    /// Marks the channel as having deletions and restarts its reads in flight.
     fn record_deletions(&mut self, key: &ChannelKey) {
         self.reads.invalidate(key);
         if let Some(index) = self.by_key.get(key) {
@@ -268,18 +287,22 @@ impl Channels {
         }
     }
 
-    /// The list of a slot was read; `None` = the store could not.
+    /// Creates prune jobs from a page of a slot's deletions table.
+    ///
+    /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_prune_list_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
         self.pruner.jobs.on_list(ctx, results);
         self.pruner.start_next_job(ctx);
     }
 
-    /// What a job needs was read; `None` = the store could not.
+    /// Advances prune job `id` with the rows that it requested.
+    ///
+    /// `results` is `None` if the load failed. The job is then restarted after a delay.
     pub fn on_prune_rows_loaded(&mut self, ctx: &mut Ctx, id: JobId, results: Option<Vec<QueryResult>>) {
         if ctx.is_write_queue_full() {
             return self.pruner.jobs.retry_page(ctx);
         }
-        // A log that cannot be read holds up no other.
+        // An unreadable log is retried later, so that it does not block other logs.
         let readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
         let (mut finished, mut retry_up_to) = (true, Some(0));
         if readable {
@@ -290,7 +313,7 @@ impl Channels {
                 Ok(None) => retry_up_to = (job.pruned != job.deleted.seqs).then(|| job.deleted.seqs.last()),
                 Err(CorruptRow) => {}
             }
-            // Deletions that came in a snapshot were told to no channel.
+            // Channels are not notified of deletions that arrive in a snapshot, so notify the channel now.
             if let Some(key) = (was_head_stage && !finished).then(|| job.deleted.channel.clone()) {
                 self.record_deletions(&key);
             }
@@ -300,10 +323,12 @@ impl Channels {
         self.pruner.start_next_job(ctx);
     }
 
+    /// Retries the pruner's load after a failure or a full write queue.
     pub fn on_prune_timer(&mut self, ctx: &mut Ctx) {
         self.pruner.jobs.on_timer(ctx);
     }
 
+    /// Starts the next prune job whose delay has passed, unless a job is already running.
     pub fn on_prune_delay_timer(&mut self, ctx: &mut Ctx) {
         self.pruner.timer_at = Instant::NEVER;
         self.pruner.start_next_job(ctx);

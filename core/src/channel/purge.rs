@@ -1,5 +1,8 @@
-//! Logs that belong to nobody any more. Their rows are looked at a page at a time, because each names a row of `index` that goes with it.
-//! The log itself goes at the end, at once: to read past what is deleted already would cost more with every page (docs/internals/storage.md).
+//! Deletes obsolete logs, which no longer belong to any channel.
+//!
+//! A log is scanned one page at a time, because each row has a message id row in the `index` column family that must be
+//! deleted too. The log itself is removed at the end with one range delete. Deleting it page by page would be slower,
+//! because each read would have to skip more deleted rows (docs/internals/storage.md).
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
@@ -12,12 +15,12 @@ use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A log that has to go.
+/// A job that deletes one obsolete log.
 #[derive(Clone, Debug)]
 pub(super) struct ObsoleteLog {
     slot: SlotId,
     channel_no: ChannelNo,
-    /// All of it below this seq was looked at.
+    /// The first seq that has not been scanned yet.
     next_seq: u64,
 }
 
@@ -55,18 +58,19 @@ fn range_query(ctx: &Ctx, family: Family, from: Bytes, to: Bytes) -> Query {
     Query::Range { family, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// What finds these rows of a log by their message ids.
+/// Deletes the index rows that map message ids to these log rows.
 fn delete_message_id_rows(ctx: &mut Ctx, slot: SlotId, rows: &[(Bytes, Bytes)]) {
     let batch = ctx.batch();
     for (key, row) in rows {
-        // Of a damaged row the id is not known: what finds it finds nothing.
+        // The message id of a corrupt row is unknown, so its index row remains. A lookup through that index row finds
+        // no message.
         if let Some(record) = keys::parse_log_seq(key).and_then(|seq| Record::decode(seq, row).ok()) {
             batch.delete(Family::Index, &keys::message_id(slot, record.message_id));
         }
     }
 }
 
-/// A log, and all that is keyed by its number.
+/// Deletes a log and all other rows that are keyed by its channel number.
 fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
     let batch = ctx.batch();
     batch.delete_range(Family::Log, &keys::log(slot, channel_no, 0), &keys::log(slot, channel_no, u64::MAX));
@@ -83,7 +87,7 @@ fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
 }
 
 impl Channels {
-    /// Looks for what an earlier process left.
+    /// Resumes the purging and pruning that an earlier process left unfinished. Called once at startup.
     pub fn boot(&mut self, ctx: &mut Ctx) {
         let hosted_slots = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
         let hosted_slots: Vec<SlotId> = hosted_slots.collect();
@@ -94,12 +98,16 @@ impl Channels {
         self.pruner.scan(ctx, &hosted_slots);
     }
 
-    /// The list of a slot was read; `None` = the store could not.
+    /// Creates purge jobs from a page of a slot's list of obsolete logs.
+    ///
+    /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_obsolete_list_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
         self.obsolete_logs.on_list(ctx, results);
     }
 
-    /// A page of a log was read; `None` = the store could not.
+    /// Deletes the message id rows for one page of an obsolete log. After the last page, also deletes the log.
+    ///
+    /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_obsolete_rows_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -118,6 +126,7 @@ impl Channels {
         self.obsolete_logs.finish_page(ctx, id, !more);
     }
 
+    /// Retries a failed load for the purging of obsolete logs.
     pub fn on_obsolete_timer(&mut self, ctx: &mut Ctx) {
         self.obsolete_logs.on_timer(ctx);
     }

@@ -1,5 +1,8 @@
-//! A channel's timer: its replica and controller, the head row that follows what was handed on, membership rows asked for again,
-//! and leaving memory once the replica has settled (cluster-and-raft 4.19).
+//! The per-channel timer, the shutdown flush, and the eviction of quiesced channels from memory (cluster-and-raft
+//! 4.19).
+//!
+//! The timer drives the Raft replica and the controller, writes the `distributed` seq to the head row, and retries
+//! requests for membership rows.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter, Timer};
@@ -12,6 +15,8 @@ use crate::slot::Slots;
 use crate::time::Instant;
 
 impl Channels {
+    /// Runs all work that is due for the channel at `index`. Then evicts the channel if it is idle, or rearms its
+    /// timer.
     pub fn on_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let now = ctx.now.mono;
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
@@ -21,7 +26,8 @@ impl Channels {
         }
         let channel = &mut self.slab[index as usize];
         if channel.head.take_flush_due(now) && channel.is_head_behind() {
-            // At most a second behind what was accepted (semantics 4.10.5), riding on someone's sync.
+            // Keep the stored `distributed` seq at most one second behind (semantics 4.10.5). The lazy write shares the
+            // sync of another write.
             channel.write_head(ctx);
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
@@ -50,8 +56,13 @@ impl Channels {
         channel.arm(ctx, index);
     }
 
-    /// The process stops: channels from number `from` on that were active settle at once; if they cannot, their head row follows. What
-    /// was handed on is not handed on again then. Returns where to go on, and whether something is still on its way.
+    /// Flushes one page of dirty channels during shutdown, starting at slab index `from`.
+    ///
+    /// Each channel quiesces immediately if it can. Otherwise its head row is written, so that messages that were
+    /// already distributed are not redelivered after the restart.
+    ///
+    /// Returns the index at which to continue (`None` after the last page), and whether any channel still has work in
+    /// flight.
     pub fn flush_for_shutdown(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
         if ctx.mutant(Mutant::HeadsNotFlushedOnShutdown) {
             return (None, false);
@@ -86,7 +97,9 @@ impl Channels {
         (None, has_pending)
     }
 
-    /// Room for another channel, if need be that of one that has settled. False: there is none, as far as was looked.
+    /// Makes capacity for one more channel, evicting a quiesced channel if necessary.
+    ///
+    /// Returns `false` if a scan of limited length finds no channel to evict.
     pub(super) fn ensure_capacity(&mut self, ctx: &mut Ctx) -> bool {
         if self.slab.len() < ctx.config.channels_max {
             return true;
@@ -103,15 +116,16 @@ impl Channels {
         false
     }
 
-    /// The channel leaves memory.
+    /// Removes the channel from memory.
     fn evict(&mut self, ctx: &mut Ctx, index: u32) {
         let mut channel = self.slab.remove(index as usize);
-        debug_assert!(!channel.admission.has_ready(), "a channel with messages to write stays");
+        debug_assert!(!channel.admission.has_ready(), "a channel with SENDs ready to append must not be evicted");
         ctx.arm(Timer::Channel(index), &mut channel.timer_at, Instant::NEVER);
         self.by_key.remove(&channel.key);
         self.open_limiter.remove((index, channel.activation));
     }
 
+    /// Evicts the channel and uses the free capacity for channels in `activation_backlog`.
     fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &self.slab[index as usize];
         let retry_key = (channel.from_dirty_list && channel.fault == Some(StoreFault::Io)).then(|| channel.key.clone());
@@ -128,7 +142,7 @@ impl Channels {
 }
 
 impl Channel {
-    /// Nothing is queued, owed or on its way here.
+    /// Returns whether the channel has no queued SENDs, pending acks, pushes, reads or delete requests.
     fn has_no_pending_work(&self) -> bool {
         self.admission.is_empty()
             && self.outgoing.is_drained()
@@ -143,7 +157,8 @@ impl Channel {
         self.group.as_ref().is_none_or(|g| g.is_idle() && !g.is_handing_over() && (g.is_quiesced() || !g.is_leader()))
     }
 
-    /// Nothing would be lost with it, were it needed elsewhere; it has done its work a while ago.
+    /// Returns whether the channel can be evicted early to make capacity for another one. It must have been idle for
+    /// some time and have no state that would be lost.
     fn can_evict_early(&self, now: Instant) -> bool {
         let idle = self.phase == Phase::Running && now >= self.last_active + limits::QUIESCE_IDLE_TIMEOUT;
         idle && self.is_group_idle()
@@ -154,7 +169,8 @@ impl Channel {
     }
 
     fn should_evict(&self, now: Instant) -> bool {
-        // A follower whose leader died before it settled would wait for ever. Its dirty row stays, as it does over a restart.
+        // A follower whose leader died before quiescing would stay dirty forever, so it may be evicted while dirty. Its
+        // dirty row stays on disk, as it does across a restart.
         let orphaned = !self.leading && !self.control.is_managed();
         let group_idle = self.is_group_idle() && (orphaned || !self.head.is_dirty());
         let expired = match self.phase {
@@ -165,12 +181,12 @@ impl Channel {
         expired && self.loads_in_flight == 0 && self.has_no_pending_work()
     }
 
-    /// The head row on disk is behind what the recipients' push queues accepted.
+    /// Returns whether the stored head row is behind the messages that the recipients' push queues have accepted.
     fn is_head_behind(&self) -> bool {
         self.is_running() && self.head.is_behind(self.distributed())
     }
 
-    /// One timer for everything: it may fire early, never late.
+    /// Arms the channel's single timer for the earliest of all its deadlines. The timer may fire early, but never late.
     pub(super) fn arm(&mut self, ctx: &mut Ctx, index: u32) {
         let group_at = self.group.as_ref().map_or(Instant::NEVER, |g| g.deadline());
         let directory_at = if self.phase == Phase::Stopped { Instant::NEVER } else { self.directory.deadline() };
@@ -179,13 +195,13 @@ impl Channel {
             Phase::Stopped => self.last_active + limits::READ_RETRY_INTERVAL,
             Phase::Running => self.last_active + limits::EVICT_IDLE_TIMEOUT,
         };
-        // Reads that a leader could not confirm are tried again.
+        // Retry the reads that the leader could not confirm.
         let retry_reads_at = if self.leading && self.read_queue.has_waiting() {
             ctx.now.mono + limits::READ_RETRY_INTERVAL
         } else {
             Instant::NEVER
         };
-        // What is overdue and did not happen is looked at again in a while.
+        // If the eviction is overdue because the channel is still busy, check again later.
         let evict_at = if evict_at <= ctx.now.mono { ctx.now.mono + limits::QUIESCE_IDLE_TIMEOUT } else { evict_at };
         let at = group_at
             .min(self.control.deadline())

@@ -1,10 +1,15 @@
-//! Quiet reads (cluster-and-raft 4.19): in a cluster, too, reading a settled channel wakes nobody, elects nobody and writes nothing. The
-//! slot is confirmed first, so its record of the channel is not older than the read. Then the rows of this node are the whole log
+//! Serves reads of a quiesced channel in a cluster without waking its Raft group, holding an election or writing
+//! (cluster-and-raft 4.19).
 //!
-//! - if the record names this very process as the leader: nobody else has committed anything, and a load sees all of its writes; or
-//! - if a majority of the voters is settled at the same end: whatever was committed is on one of them, which would be dirty or longer.
+//! The slot's leadership is confirmed first, so the channel's assignment is at least as recent as the read. The local
+//! rows are then known to be the complete log in two cases:
 //!
-//! Otherwise the channel is activated, and its group confirms the read.
+//! - The assignment names this process as the leader. No other replica has committed anything, and a load sees all
+//!   writes of this process.
+//! - A majority of the voters is quiesced with the same last seq. Any later committed entry would be on one of them,
+//!   and that voter would be dirty or have a longer log.
+//!
+//! In all other cases the channel is activated, and its Raft group confirms the read.
 
 use super::read::{empty_response, respond};
 use super::{Channels, Phase, head};
@@ -25,28 +30,31 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A read that waits for the head rows of other voters.
+/// A read that waits for the head rows of the other voters.
 #[derive(Clone, Debug)]
 struct HeadComparison {
     job: Box<ReadJob>,
     head: ChannelHead,
     has_deletions: bool,
     config: Config,
-    /// Settled at the same end; this replica is the first.
+    /// The voters that are quiesced with the same log end. The local replica is the first.
     matching: Vec<Replica>,
+    /// The voters that have not responded yet, each with the shard that was queried.
     awaiting: Vec<(ShardAddr, Replica)>,
     deadline: Instant,
 }
 
-/// Reads by their tickets, and what other nodes ask for theirs.
+/// The quiesced reads of this shard, and the head requests that it serves for other nodes.
 #[derive(Clone, Debug)]
 pub(super) struct QuiescedReads {
+    /// Reads that wait for the slot's leadership to be confirmed, by read id.
     confirming: BTreeMap<u64, Box<ReadJob>>,
-    /// Later tickets are given up later.
+    /// Reads that wait for other voters, by read id. A higher id never has an earlier deadline.
     comparing: BTreeMap<u64, HeadComparison>,
-    /// What each shard is asked at the end of the turn.
+    /// The read ids and channels to request from each shard at the end of the turn.
     batched: BTreeMap<ShardAddr, Vec<(u64, ChannelKey)>>,
-    /// Questions whose rows are being read: who asks, with its tickets.
+    /// Head requests from other nodes whose rows are being loaded, by load id. Each value holds the requester and its
+    /// read ids.
     serving: BTreeMap<u64, (ShardAddr, Vec<u64>)>,
     last_id: u64,
     timer_at: Instant,
@@ -73,7 +81,7 @@ impl QuiescedReads {
         self.last_id
     }
 
-    /// One mail to each shard for all channels of the turn.
+    /// Sends the head requests of this turn, batched by destination shard.
     pub fn flush(&mut self, ctx: &mut Ctx) {
         while let Some((to, requests)) = self.batched.pop_first() {
             for channels in requests.chunks(limits::HEAD_REQUEST_CHANNELS_MAX) {
@@ -89,25 +97,30 @@ impl QuiescedReads {
     }
 }
 
-/// The head row of a load that begins with it and with the dirty row, if it is exact.
+/// Returns the head row if the channel is quiesced, which means that it has no dirty row and the head row is exact.
+///
+/// `results` must start with the head row, followed by the dirty row.
 fn quiesced_head(results: &[QueryResult]) -> Option<ChannelHead> {
     let [QueryResult::Point(Some(head)), QueryResult::Point(None), ..] = results else { return None };
     ChannelHead::decode(head).ok()
 }
 
-/// Epochs do not count: all entries of a settled log are committed, so two of one length have the same ones.
+/// Returns the log end that voters compare.
+///
+/// The epoch is not needed. All entries of a quiesced log are committed, so two logs of the same length have the same
+/// entries.
 const fn quiesced_end(head: &ChannelHead) -> QuiescedEnd {
     QuiescedEnd { generation: head.generation, last: head.end.index }
 }
 
-/// The shard that has the slot at another voter, if mail reaches it.
+/// Returns the shard that hosts `slot` at another voter, or `None` if there is no link to that voter.
 pub(super) fn voter_shard(ctx: &Ctx, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
     let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
     Some(ctx.linked_process(voter.node)?.with_shard(shard_of(slot, peer.shards)))
 }
 
 impl Channels {
-    /// A read at a node that is not alone.
+    /// Starts a read in a cluster. Tries a quiesced read unless the channel is known to be dirty or stopped.
     pub(super) fn read_in_cluster(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
         let channel = self.by_key.get(&job.channel).map(|index| &self.slab[*index as usize]);
         if channel.is_some_and(|c| c.head.is_dirty() || c.phase == Phase::Stopped) {
@@ -118,7 +131,8 @@ impl Channels {
         slots.confirm(ctx, slot, SlotWaiter::Read { read_id });
     }
 
-    /// The slot of a read is confirmed, or not.
+    /// Continues a quiesced read after the slot's leadership check. Responds with `Refusal::Busy` if the leadership was
+    /// not confirmed.
     pub fn on_read_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, read_id: u64, outcome: &Outcome) {
         let Some(job) = self.reads.quiesced.confirming.remove(&read_id) else { return };
         match outcome {
@@ -127,7 +141,8 @@ impl Channels {
         }
     }
 
-    /// This node's head row and dirty row were read, and the slot's record.
+    /// Decides how to serve a read in a cluster, after the local head row, the dirty row and the assignment were
+    /// loaded.
     pub(super) fn on_cluster_head_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -139,7 +154,7 @@ impl Channels {
         let mut assignment = match assignment.map(Assignment::decode) {
             Some(Ok(assignment)) if !assignment.deleted => assignment,
             Some(Err(_)) => return respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
-            // Nothing is created by looking.
+            // The channel does not exist or was deleted. A read must not create it.
             _ => return respond(ctx, &job, empty_response(Ok(()))),
         };
         let Some(head) = quiesced_head(results).filter(|head| head.generation == assignment.generation) else {
@@ -154,6 +169,7 @@ impl Channels {
         self.compare_heads(ctx, slots, job, head, assignment);
     }
 
+    /// Requests the log end from the other voters, to compare it with the local `head`.
     fn compare_heads(
         &mut self,
         ctx: &mut Ctx,
@@ -180,7 +196,8 @@ impl Channels {
         );
     }
 
-    /// Serves the read, leaves it to the group, or lets it wait for more answers.
+    /// Serves the read if a quorum matches. Otherwise waits for more responses while a quorum is still possible, or
+    /// falls back to the Raft group.
     fn evaluate_heads(&mut self, ctx: &mut Ctx, slots: &mut Slots, read_id: u64, comparison: HeadComparison) {
         let has_quorum = comparison.config.has_quorum(|voter| comparison.matching.contains(&voter));
         let has_quorum = ctx.mutate(Mutant::QuiescedReadWithoutQuorum, has_quorum, true);
@@ -204,7 +221,9 @@ impl Channels {
         self.read_log(ctx, head, head.end.index, has_deletions, job);
     }
 
-    /// Another voter says where its logs end.
+    /// Handles another voter's response to a head request.
+    ///
+    /// `ends` holds the voter's log end for each read id, or `None` if the channel is not known to be quiesced there.
     pub fn on_heads_response(
         &mut self,
         ctx: &mut Ctx,
@@ -224,7 +243,7 @@ impl Channels {
         }
     }
 
-    /// This process will not answer.
+    /// Stops waiting for head responses from `process`, whose link is down.
     pub fn on_heads_link_down(&mut self, ctx: &mut Ctx, slots: &mut Slots, process: ShardAddr) {
         for (read_id, mut comparison) in core::mem::take(&mut self.reads.quiesced.comparing) {
             comparison.awaiting.retain(|(shard, _)| !shard.is_same_process(process));
@@ -232,7 +251,7 @@ impl Channels {
         }
     }
 
-    /// Voters that stand still are not waited for any longer.
+    /// Times out the reads whose voters have not responded. These reads fall back to the Raft group.
     pub fn on_heads_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.reads.quiesced.timer_at = Instant::NEVER;
         while let Some(first) = self.reads.quiesced.comparing.first_entry().filter(|c| c.get().deadline <= ctx.now.mono)
@@ -243,7 +262,9 @@ impl Channels {
         self.reads.quiesced.arm(ctx);
     }
 
-    /// The leader of a slot asks where logs end here. Rows tell, and no channel is loaded.
+    /// Handles a slot leader's request for the local log ends of `channels`, each paired with the requester's read id.
+    ///
+    /// Only the head and dirty rows are loaded. No channel is activated.
     pub fn on_heads_request(&mut self, ctx: &mut Ctx, reply_to: ShardAddr, channels: &[(u64, ChannelKey)]) {
         let reads = &mut self.reads.quiesced;
         let read_ids = channels.iter().map(|(read_id, _)| *read_id).collect();
@@ -262,7 +283,9 @@ impl Channels {
         ctx.load(LoadWaiter::Heads(load_id), queries);
     }
 
-    /// They were read; `None` = the store could not.
+    /// Responds to a head request after its rows were loaded.
+    ///
+    /// `results` is `None` if the load failed. All channels are then reported as not quiesced.
     pub fn on_heads_loaded(&mut self, ctx: &mut Ctx, load_id: u64, results: Option<Vec<QueryResult>>) {
         if let Some((reply_to, read_ids)) = self.reads.quiesced.serving.remove(&load_id) {
             respond_with_ends(ctx, reply_to, read_ids, &results.unwrap_or_default());
@@ -270,7 +293,10 @@ impl Channels {
     }
 }
 
-/// Two rows for each ticket. What was not read counts as not settled.
+/// Sends the log ends to the requester.
+///
+/// `results` holds the head row and the dirty row for each read id. A channel whose rows are missing is reported as not
+/// quiesced.
 fn respond_with_ends(ctx: &mut Ctx, to: ShardAddr, read_ids: Vec<u64>, results: &[QueryResult]) {
     let mut heads = results.chunks_exact(2).map(quiesced_head);
     let ends =

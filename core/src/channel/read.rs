@@ -1,4 +1,6 @@
-//! Reads of a channel's log at its authority: committed entries only (semantics 6.4, 6.6).
+//! Serves reads of a channel's log at its authority. Reads return only committed entries (semantics 6.4, 6.6).
+//!
+//! A read runs in stages, and each stage makes one load from the store.
 
 use super::filtered_read::FilteredRead;
 use super::quiesced_read::QuiescedReads;
@@ -20,41 +22,47 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
+/// The load that a read waits for. In all stages, `last_seq` is the last committed seq that the read may return.
 #[derive(Clone, Debug)]
 enum ReadStage {
+    /// Loads the channel's head row, dirty row and assignment.
     Head,
-    /// Which messages are deleted of this log, which is committed up to this seq.
+    /// Loads the set of deleted seqs. Holds the log's head row and its last committed seq.
     Deletions(Box<ChannelHead>, u64),
-    /// Rows may have gone under the read: it begins again.
+    /// Messages were deleted during the read, so the read must restart.
     Outdated,
-    /// Some messages may be hidden from the viewer.
+    /// Loads messages from a log in which some may be hidden from the viewer.
     Filtered(Box<FilteredRead>),
+    /// Loads a range of log rows.
     Rows {
         channel_no: ChannelNo,
         last_seq: u64,
         limit: u64,
-        /// The reader's last own seq, if it is above that of their row.
+        /// The seq of the viewer's last own message if it is newer than the stored sender row, and otherwise 0.
         own_last_seq: u64,
-        /// The first seq that is wanted of the newest ones.
+        /// The lowest seq of the requested range.
         first_seq: u64,
     },
-    /// The last message of all; and from where on others count if its lifetime is over.
+    /// Loads the last message. If that message has expired, the read continues with the earlier ones, down to seq
+    /// `from`.
     Latest {
         channel_no: ChannelNo,
         last_seq: u64,
         from: u64,
     },
-    /// Where messages are, by id and by number; then the messages.
+    /// Loads the index rows that locate messages by message id or by `client_msg_no`. The `Messages` stage follows.
     Locations {
         deleted: SeqSet,
         channel_no: ChannelNo,
         last_seq: u64,
     },
+    /// Loads individual messages by seq.
     Messages {
         channel_no: ChannelNo,
         last_seq: u64,
-        /// Those that were asked for, then those that follow.
+        /// The seqs of the current load, followed by the seqs that remain to be loaded.
         seqs: Vec<u64>,
+        /// The visible messages loaded so far.
         records: Vec<Record>,
     },
 }
@@ -65,18 +73,19 @@ struct ActiveRead {
     stage: ReadStage,
 }
 
-/// Reads whose loads are in flight.
+/// The channel reads of one shard that are in flight.
 #[derive(Clone, Debug, Default)]
 pub struct Reads {
+    /// Reads that wait for a load, by read id.
     in_flight: BTreeMap<u64, ActiveRead>,
-    /// Their messages are there, and what events made of some of them follows.
+    /// Reads that have their messages and are now loading the event summaries of those messages, by read id.
     pub(super) summaries: BTreeMap<u64, (Box<ReadJob>, Box<event_summary::EventSummaryRead>)>,
     pub(super) next_id: u64,
     pub(super) quiesced: QuiescedReads,
 }
 
 impl Reads {
-    /// More of this channel is deleted than its reads may know.
+    /// Makes the channel's reads in flight restart or reload the deletions, because more of its messages were deleted.
     pub(super) fn invalidate(&mut self, key: &ChannelKey) {
         self.quiesced.record_deletions(key);
         let started =
@@ -101,7 +110,7 @@ pub(super) fn respond(ctx: &mut Ctx, job: &ReadJob, response: ReadResponse) {
 }
 
 impl Channels {
-    /// A read arrived at the authority.
+    /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
     pub fn on_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
         if let Some(response) = self.read_recent(&job) {
             return respond(ctx, &job, response);
@@ -115,7 +124,7 @@ impl Channels {
         }
     }
 
-    /// Loads what says whether the channel is settled, and where it ends.
+    /// Loads the rows that show whether the channel is quiesced and where its log ends.
     pub(super) fn read_head(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         if !slots.leads(slot) {
@@ -124,7 +133,7 @@ impl Channels {
         let read_id = self.reads.next_id;
         self.reads.next_id += 1;
         let get = |family, key| Query::Get { family, key };
-        // The slot's record, as applied, says whether the log is still one.
+        // The applied assignment shows whether the log has been deleted.
         let assignment_key = keys::assignment(slot, &job.channel);
         slots.start_read(slot, &assignment_key);
         let queries = [
@@ -136,7 +145,7 @@ impl Channels {
         self.reads.in_flight.insert(read_id, ActiveRead { job, stage: ReadStage::Head });
     }
 
-    /// Reads a log that is committed up to `last`.
+    /// Reads a log that is committed up to `last_seq`. Loads the deleted seqs first if the read needs them.
     pub(super) fn read_log(
         &mut self,
         ctx: &mut Ctx,
@@ -153,6 +162,7 @@ impl Channels {
         self.start_stage(ctx, job, ReadStage::Deletions(Box::new(head.clone()), last_seq), alloc::vec![query]);
     }
 
+    /// Starts the stage that loads the rows for the job's `ReadKind`. Responds immediately if no rows are needed.
     fn read_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -187,7 +197,7 @@ impl Channels {
                 None => None,
             },
             ReadKind::Find { ids, client_msg_nos, .. } => {
-                // The rows of deleted messages take no place of others.
+                // Load more matches if there are deletions, so that deleted messages do not use up the limit.
                 let matches_max =
                     if deleted.last() > 0 { limits::DELETE_PAGE as u32 } else { limits::SAME_CLIENT_MSG_NO_MAX };
                 let queries = Self::location_queries(slot, channel_no, &job, ids, client_msg_nos, matches_max);
@@ -201,7 +211,7 @@ impl Channels {
         }
     }
 
-    /// Reads what is wanted of the seqs from `lo` to `hi`.
+    /// Loads the log rows from seq `lo` to `hi` inclusive, up to the job's limits. `reverse` scans from `hi` downward.
     fn read_seq_range(
         &mut self,
         ctx: &mut Ctx,
@@ -238,11 +248,12 @@ impl Channels {
         );
     }
 
-    /// The viewer's last own seq, if it is above that of their row.
+    /// Returns the seq of the viewer's last own message if it is newer than the stored sender row, and otherwise 0.
     fn own_last_seq(&self, job: &ReadJob) -> u64 {
         self.by_key.get(&job.channel).and_then(|i| self.slab[*i as usize].head.last_seq_of(&job.viewer)).unwrap_or(0)
     }
 
+    /// Builds the index queries for a `Find` read: one per message id, one per `client_msg_no`, and a final barrier.
     fn location_queries(
         slot: SlotId,
         channel_no: ChannelNo,
@@ -260,7 +271,8 @@ impl Channels {
             let (rows_max, bytes_max) = (matches_max, limits::SYNC_BYTES_MAX);
             Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: false }
         };
-        // Not of index rows alone: what is committed may be younger than what is durable here.
+        // A load of only index rows need not see writes in flight, but committed entries may not be durable on this
+        // replica yet. Adding a row of another column family makes the load see all earlier writes.
         let barrier = Query::Get { family: Family::Raft, key: keys::dirty(slot, &job.channel) };
         ids.iter()
             .map(by_id)
@@ -269,7 +281,7 @@ impl Channels {
             .collect()
     }
 
-    /// Where the messages are is known: they are read.
+    /// Starts loading the messages that the index rows point to.
     fn on_locations_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -292,7 +304,9 @@ impl Channels {
         self.load_next_messages(ctx, job, (slot, channel_no), last_seq, wanted, Vec::new());
     }
 
-    /// Reads the next of these messages: a few at once, because nobody knows how long they are.
+    /// Loads the next batch of `seqs`, or responds if none remain or the response is full.
+    ///
+    /// Batches are small because the sizes of the messages are not known in advance.
     fn load_next_messages(
         &mut self,
         ctx: &mut Ctx,
@@ -321,7 +335,7 @@ impl Channels {
         self.start_stage(ctx, job, ReadStage::Messages { channel_no, last_seq, seqs, records }, queries);
     }
 
-    /// Some of the messages were read; then the others are.
+    /// Collects the visible messages of a loaded batch and continues with the remaining seqs.
     fn on_messages_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -348,7 +362,9 @@ impl Channels {
         self.reads.in_flight.insert(read_id, ActiveRead { job, stage });
     }
 
-    /// A load of a read answered; `None` = the store could not.
+    /// Advances read `read_id` after its load has completed.
+    ///
+    /// `results` is `None` if the load failed. The read then fails with `Refusal::Store`.
     pub fn on_read_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -381,7 +397,7 @@ impl Channels {
             ReadStage::Head => {
                 self.on_standalone_head_loaded(ctx, slots, job, &results, assignment_row.flatten().as_ref())
             }
-            // Deleted meanwhile: perhaps not all of it was there any more.
+            // The log was deleted during the load, so the result may be incomplete.
             ReadStage::Rows { channel_no, .. }
             | ReadStage::Latest { channel_no, .. }
             | ReadStage::Locations { channel_no, .. }
@@ -391,7 +407,7 @@ impl Channels {
                 respond(ctx, &job, empty_response(Err(Refusal::Busy)));
             }
             ReadStage::Outdated => self.on_read(ctx, slots, job),
-            // A snapshot may be taking the place of the row.
+            // The slot is no longer led here, and a snapshot may be replacing the deletions row.
             ReadStage::Deletions(..) if !slots.leads(slot) => respond(ctx, &job, empty_response(Err(Refusal::Busy))),
             ReadStage::Deletions(head, last_seq) => {
                 match QueryResult::decode_row::<Deletions>(results.into_iter().next()) {
@@ -415,7 +431,7 @@ impl Channels {
                 let now_ms = if matches!(job.kind, ReadKind::Log { .. }) { 0 } else { ctx.now.wall.0 };
                 let now_ms = ctx.mutate(Mutant::ExpiredServed, now_ms, 0);
                 match decode_rows(results, viewer, last_seq, limit, now_ms) {
-                    // The lifetime of all of them is over; others are behind them.
+                    // All scanned messages have expired. Continue with the older ones.
                     Some(response)
                         if response.records.is_empty()
                             && response.scanned.0 > first_seq
@@ -457,15 +473,17 @@ impl Channels {
         self.start_stage(ctx, job, ReadStage::Filtered(filtered), queries);
     }
 
-    /// The messages of a span are there.
+    /// Completes a read after its range of messages was loaded. The read may first be deferred, continue with the next
+    /// page, or load event summaries.
     fn finish_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
         if response.own_last > response.last
             && let Some(index) = self.by_key.get(&job.channel).copied()
         {
-            // Their newest message is not committed: whether it was read with it is not known before it is.
+            // The viewer's newest message is not committed. Until it is, we cannot tell how far the viewer has read.
             let channel = &mut self.slab[index as usize];
             if !channel.leading && !ctx.config.is_standalone() {
-                // After a quiet read nobody may be seeing to it that this replica leads.
+                // After a quiesced read, nothing may be making this replica the leader, so a deferred read could wait
+                // forever.
                 return self.read_via_raft(ctx, slots, *job);
             }
             channel.read_queue.defer(*job);
@@ -479,7 +497,7 @@ impl Channels {
         }
     }
 
-    /// The last message was read. One whose lifetime is over does not hide those before it.
+    /// Responds with the last message. If that message has expired, reads the earlier messages instead.
     fn on_latest_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -499,12 +517,14 @@ impl Channels {
         }
     }
 
-    /// The channel's log is not that of this number.
+    /// Returns whether the channel is in memory and its log is no longer the one numbered `channel_no`.
     fn is_log_replaced(&self, key: &ChannelKey, channel_no: ChannelNo) -> bool {
         let channel = self.by_key.get(key).map(|i| &self.slab[*i as usize]);
         channel.is_some_and(|c| c.head.is_loaded() && c.channel_no() != channel_no)
     }
 
+    /// Decides how to serve a read on a standalone node, after the head row, the dirty row and the assignment were
+    /// loaded.
     fn on_standalone_head_loaded(
         &mut self,
         ctx: &mut Ctx,
@@ -513,12 +533,12 @@ impl Channels {
         results: &[QueryResult],
         assignment_row: Option<&Bytes>,
     ) {
-        // Someone may have activated the channel meanwhile; what the load saw is then too old.
+        // If the channel was activated during the load, the loaded rows may be stale.
         if self.by_key.contains_key(&job.channel) {
             return self.on_read(ctx, slots, job);
         }
         match results {
-            // Never used: empty, and nothing is created by looking.
+            // The channel has never been used. It is empty, and a read must not create it.
             [QueryResult::Point(None), ..] => respond(ctx, &job, empty_response(Ok(()))),
             [QueryResult::Point(Some(head)), QueryResult::Point(None), _] => {
                 let assignment = assignment_row.map(Assignment::decode).transpose().map(Option::unwrap_or_default);
@@ -530,7 +550,7 @@ impl Channels {
                     _ => respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
                 }
             }
-            // Not settled: only a leader knows what is committed.
+            // The channel is not quiesced, so only a leader knows which entries are committed.
             _ => match self.ensure_leader(ctx, slots, &job.channel.clone()) {
                 Some(index) => self.slab[index as usize].read_queue.defer(*job),
                 None => respond(ctx, &job, empty_response(Err(Refusal::Busy))),
@@ -539,7 +559,9 @@ impl Channels {
     }
 }
 
-/// A page of which everything is hidden would leave the reader without a seq to go on from: look further (6.6.3).
+/// Returns a job for the next page if every message of a full page is hidden (semantics 6.6.3).
+///
+/// An empty page would give the client no seq from which to continue.
 fn skip_hidden_page(job: &ReadJob, response: &ReadResponse) -> Option<Box<ReadJob>> {
     let ReadKind::Window { end, limit, pull_up, bytes, .. } = job.kind else { return None };
     if !response.full
@@ -554,7 +576,7 @@ fn skip_hidden_page(job: &ReadJob, response: &ReadResponse) -> Option<Box<ReadJo
     Some(Box::new(ReadJob { kind, ..job.clone() }))
 }
 
-/// The last message alone.
+/// Removes all messages except the last one from `response`.
 fn keep_last_record(mut response: ReadResponse) -> ReadResponse {
     response.records.drain(..response.records.len().saturating_sub(1));
     response

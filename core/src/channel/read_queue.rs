@@ -1,5 +1,7 @@
-//! Who reads a channel that is in memory. Its group confirms what is committed, so that nobody is told less than another was told
-//! before; whoever asks earlier than it can say waits.
+//! Serves reads of a channel that is in memory.
+//!
+//! The Raft group confirms the commit index for each read, so a read never sees less than an earlier read did. Reads
+//! wait in a queue until the group can confirm them.
 
 use super::read::{empty_response, respond};
 use super::{Channels, Phase};
@@ -12,17 +14,18 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Reads of one channel that are not served yet.
+/// The reads of one channel that have not been served yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadQueue {
+    /// Reads that cannot be confirmed yet and will be retried.
     waiting: Vec<ReadJob>,
-    /// Reads that the group confirms, by its number of each.
+    /// Reads that the Raft group is confirming, each with its read id.
     confirming: VecDeque<(u64, ReadJob)>,
     next_id: u64,
 }
 
 impl ReadQueue {
-    /// Tried again when something moves.
+    /// Queues a read to be retried when the replica makes progress or the channel's timer fires.
     pub fn defer(&mut self, job: ReadJob) {
         self.waiting.push(job);
     }
@@ -35,7 +38,7 @@ impl ReadQueue {
         self.waiting.is_empty() && self.confirming.is_empty()
     }
 
-    /// The number by which the group is asked.
+    /// Registers a read for confirmation and returns the id to pass to the Raft group.
     fn add_confirming(&mut self, job: ReadJob) -> u64 {
         let read_id = self.next_id;
         self.next_id += 1;
@@ -59,7 +62,8 @@ impl ReadQueue {
 }
 
 impl Channels {
-    /// Activates the channel for a read, if its slot is led here.
+    /// Activates the channel and serves the read through its Raft group. Responds with `Refusal::Busy` if the slot is
+    /// not led here or the channel cannot be activated.
     pub(super) fn read_via_raft(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: ReadJob) {
         let can_serve = ctx.config.is_standalone() || slots.leads(ctx.leader_for_key(&job.channel.id).slot);
         match self.ensure_leader(ctx, slots, &job.channel).filter(|_| can_serve) {
@@ -68,7 +72,8 @@ impl Channels {
         }
     }
 
-    /// The channel is in memory: its group confirms what is committed.
+    /// Asks the Raft group of an active channel to confirm a read. Defers the read if this replica is not the leader
+    /// yet.
     fn read_active(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, job: ReadJob) {
         let channel = &mut self.slab[index as usize];
         if channel.phase == Phase::Stopped {
@@ -81,12 +86,12 @@ impl Channels {
         self.step(ctx, slots, index, Input::Read { ctx: read_id });
     }
 
-    /// The group answered a read: it may be served, or not yet.
+    /// Handles the Raft group's result for a read: serves the read if it is confirmed, and defers it otherwise.
     pub(super) fn on_read_index(&mut self, ctx: &mut Ctx, index: u32, read_id: u64, confirmed: bool) {
         let channel = &mut self.slab[index as usize];
         let Some(job) = channel.read_queue.take_confirming(read_id) else { return };
         if !confirmed {
-            // The epoch is not committed yet, or nobody else was heard.
+            // The leader's epoch is not committed yet, or no quorum responded.
             return channel.read_queue.defer(job);
         }
         let (head, last_seq, has_deletions) = (channel.head.row().clone(), channel.hw(), channel.head.has_deletions());

@@ -1,4 +1,4 @@
-//! Which rows of a log a read needs, and the messages in them (semantics 6.6).
+//! Computes the seq ranges that reads need, and decodes the loaded rows into messages (semantics 6.6).
 
 use super::read::empty_response;
 use crate::ids::{ChannelNo, SlotId};
@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// The seqs to read, inclusive, for a log that ends at `last`; `None` = nothing (semantics 6.6).
+/// Returns the range of a window read in a log that ends at `last_seq`, or `None` if it is empty (semantics 6.6).
+///
+/// The result is `(lo, hi, reverse)`. Both bounds are inclusive, and `reverse` means that the scan starts at `hi`.
 #[must_use]
 pub fn window_range(start: u64, end: u64, limit: u64, pull_up: bool, last_seq: u64) -> Option<(u64, u64, bool)> {
     let range = if last_seq == 0 {
@@ -34,13 +36,17 @@ pub(super) fn log_key(slot: SlotId, channel_no: ChannelNo, seq: u64) -> Bytes {
     Bytes::copy_from_slice(&keys::log(slot, channel_no, seq))
 }
 
-/// Where the newest `count` messages with seq ≥ `from` are, in a log that ends at `last`; `None` = nowhere.
+/// Returns the range of the newest `count` messages with seq ≥ `from` in a log that ends at `last_seq`, or `None` if it
+/// is empty. The result has the same form as that of [`window_range`].
 pub(super) fn newest_range(from: u64, count: u64, last_seq: u64) -> Option<(u64, u64, bool)> {
     let lo = last_seq.saturating_sub(count.saturating_sub(1)).max(from).max(1);
     (lo <= last_seq && count > 0).then_some((lo, last_seq, true))
 }
 
-/// The seqs that index rows name, those by id first; `None` = a row is damaged.
+/// Returns the seqs that the index rows in `results` point to, or `None` if a row is corrupt.
+///
+/// The first `id_count` results are lookups by message id, and the others are lookups by `client_msg_no`. The last
+/// result is the barrier and is ignored.
 pub(super) fn decode_locations(
     channel_no: ChannelNo,
     results: &[QueryResult],
@@ -52,7 +58,7 @@ pub(super) fn decode_locations(
         match row {
             QueryResult::Point(Some(row)) if position < id_count => {
                 let location = MessageLocation::decode(row).ok()?;
-                // An id names one message, wherever it is; this channel was asked for.
+                // Message ids are global, so the message may belong to another channel.
                 seqs.extend((location.channel_no == channel_no).then_some(location.seq));
             }
             QueryResult::Point(None) => {}
@@ -69,7 +75,8 @@ pub(super) fn decode_locations(
     Some(seqs)
 }
 
-/// The messages of these seqs, in this order.
+/// Decodes one log row for each of `seqs`, in the same order. Omits missing and expired messages. Returns `None` if a
+/// row is corrupt.
 pub(super) fn decode_points(
     results: Vec<QueryResult>,
     seqs: &[u64],
@@ -86,7 +93,9 @@ pub(super) fn decode_points(
     Some(ReadResponse { last: last_seq, records, ..empty_response(Ok(())) })
 }
 
-/// `own`: the reader, and their last own seq as far as memory has it.
+/// Decodes a page of log rows, optionally followed by the viewer's sender row. Returns `None` if a row is corrupt.
+///
+/// `viewer` holds the viewer's uid and the seq of their last own message as known in memory.
 pub(super) fn decode_rows(
     results: Vec<QueryResult>,
     viewer: Option<(&Text, u64)>,
@@ -106,7 +115,7 @@ pub(super) fn decode_rows(
             own_seen_seq = record.seq.max(own_seen_seq);
         }
         scanned = (scanned.0.min(record.seq), scanned.1.max(record.seq));
-        // Expired messages are hidden; the window was computed on seqs (6.6.3).
+        // Expired messages are hidden, but they still count toward the window, which is a seq range (semantics 6.6.3).
         if !record.is_expired(now_ms) {
             records.push(record);
         }
@@ -117,7 +126,8 @@ pub(super) fn decode_rows(
         row => QueryResult::decode_row::<Counter>(row).ok()?.map_or(0, |c| c.value),
     };
     let own_newest_seq = stored_seq.max(viewer.map_or(0, |(_, seq)| seq));
-    // It may be one that is not committed; then it is the newest that is, expired or not, if that was scanned.
+    // The viewer's newest message may be uncommitted. In that case use their newest scanned message, if there is one,
+    // even if it has expired.
     let own_last = if own_newest_seq > last_seq && own_seen_seq > 0 { own_seen_seq } else { own_newest_seq };
     let scanned = if scanned.1 == 0 { (0, 0) } else { scanned };
     Some(ReadResponse { last: last_seq, own_last, records, full, scanned, ..empty_response(Ok(())) })

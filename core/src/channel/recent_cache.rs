@@ -1,5 +1,7 @@
-//! The rows that a shard's leaders appended last. Feeds want most messages within seconds, and finding them in the store again would
-//! take a twentieth of all that a message costs. Results do not depend on what is here.
+//! Caches the log rows that the channel leaders of a shard appended most recently.
+//!
+//! Hook feeds read most messages within seconds, and loading them from the store would account for about 5% of the cost
+//! of a message. The cache does not change the result of any read.
 
 use super::Channels;
 use super::read::empty_response;
@@ -12,25 +14,28 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Rows of all channels, numbered in the order in which they came.
+/// The cached rows of all channels. Rows have consecutive ids in insertion order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecentCache {
-    /// With the number of feeds that have not read each yet. It is empty when all have.
+    /// Each row, with the number of feeds that have not read it yet. The row's bytes are released when that number is
+    /// 0.
     rows: VecDeque<(Bytes, u32)>,
-    /// Number of the oldest.
+    /// The id of the oldest row.
     first_id: u64,
     bytes: usize,
 }
 
-/// The numbers of the last rows of one log. It goes when its replica ceases to lead, so none of them was cut.
+/// The cache ids of the last rows of one log.
+///
+/// This is dropped when the replica stops leading, so it never refers to a truncated entry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CachedRowIds {
     ids: VecDeque<u64>,
-    /// Of the last one.
+    /// The seq of the last row in `ids`.
     last_seq: u64,
 }
 
-/// How many feeds may want a row that is appended now.
+/// Returns the number of feeds that may read a row that is appended now.
 pub(super) fn reader_count(ctx: &Ctx) -> u32 {
     let feeds = ctx.config.hooks.feeds.iter().map(|config| config.feed);
     let log_feeds = feeds.filter(|feed| matches!(feed.kind, FeedKind::Stored | FeedKind::Offline));
@@ -38,6 +43,7 @@ pub(super) fn reader_count(ctx: &Ctx) -> u32 {
 }
 
 impl RecentCache {
+    /// Caches a row for `readers` feeds. Evicts the oldest rows if they are fully read or the cache is over its limits.
     pub fn add(&mut self, ctx: &Ctx, cached: &mut CachedRowIds, seq: u64, row: &Bytes, readers: u32) {
         if cached.last_seq + 1 != seq {
             cached.ids.clear();
@@ -56,7 +62,8 @@ impl RecentCache {
         }
     }
 
-    /// A feed reads a row. The last one frees it, so that receivers that keep up cost little memory.
+    /// Returns the cached row for `seq` to one feed. The last feed releases the row, so the cache stays small while the
+    /// receivers keep up.
     fn take(&mut self, cached: &CachedRowIds, seq: u64) -> Option<Bytes> {
         let at = (cached.ids.len() as u64).checked_sub(cached.last_seq.checked_sub(seq)? + 1)?;
         let (row, readers) = self.rows.get_mut(cached.ids[at as usize].checked_sub(self.first_id)? as usize)?;
@@ -70,7 +77,9 @@ impl RecentCache {
 }
 
 impl Channels {
-    /// The answer to a feed's read, if memory has it. What is committed stays so, and no group has to confirm that.
+    /// Serves a feed's read from the cache, or returns `None` on a miss.
+    ///
+    /// Committed entries never change, so the Raft group does not need to confirm this read.
     pub(super) fn read_recent(&mut self, job: &ReadJob) -> Option<ReadResponse> {
         let ReadKind::Log { from, to, .. } = job.kind else { return None };
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];

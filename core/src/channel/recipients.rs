@@ -1,5 +1,7 @@
-//! Who receives what a channel distributes (semantics 5.2, 5.4): the two of a person channel, or the members as the slot's rows have
-//! them. Few members are kept in memory until a change; many are read page by page for every push.
+//! Determines the recipients of a channel's messages (semantics 5.2, 5.4): the two users of a person channel, or the
+//! members stored in the slot's rows.
+//!
+//! A small member list is cached until it changes. A large one is read page by page for every push.
 
 use super::Channels;
 use super::policy::PolicyCache;
@@ -21,40 +23,44 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// Recipients by their slot, whose leader is looked up with every push. In a node that is alone slots never move, and the lowest one of
-/// each shard stands for all of that shard.
+/// Recipients grouped by slot. The leader of each slot is looked up for every push.
+///
+/// On a standalone node slots never move, so the lowest slot of each shard represents all slots of that shard.
 pub(super) type PushTargets = SmallVec<[(SlotId, Arc<[Text]>); 2]>;
 
-/// What is known of the recipients.
+/// The cache state of a channel's recipients.
 #[derive(Clone, Debug)]
 pub(super) enum Recipients {
-    /// All of them; true: they depend on nothing that changes.
+    /// All recipients are cached. The flag is `true` if they can never change, as in a person channel.
     Cached(PushTargets, bool),
-    /// Being read, all or none.
+    /// A load is in flight. It caches either all recipients or none.
     Loading,
+    /// The recipients have not been loaded, or were invalidated.
     Unknown,
-    /// Too many to be kept.
+    /// There are too many recipients to cache.
     TooMany,
 }
 
-/// A push to many recipients, page by page.
+/// The state of a push whose recipients are read page by page.
 #[derive(Clone, Debug)]
 pub(super) struct MemberScan {
     push_id: u64,
     deliveries: Deliveries,
-    /// The page that waits for credit.
+    /// The loaded page that has not been sent yet, for example because it waits for credit.
     page: Option<PushTargets>,
-    /// The last members of the page before it, and of itself.
+    /// The last uid of the previous page.
     previous_last_uid: Text,
+    /// The last uid of the most recently loaded page. Empty before the first page is loaded.
     last_uid: Text,
+    /// The generation of the member list that is being scanned.
     generation: u64,
-    /// Number of the load of the page that is on its way.
+    /// The id of the page load in flight.
     load_id: u64,
-    /// There are pages after this one.
+    /// Whether more pages follow the most recently loaded one.
     has_more: bool,
 }
 
-/// Uids grouped as [`Targets`], in order.
+/// Groups `uids` by slot. The slots are in ascending order, and the uids of each slot keep their order.
 pub(super) fn group_by_slot<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> PushTargets {
     let (mut by_slot, standalone) = (BTreeMap::<SlotId, Vec<Text>>::new(), ctx.config.is_standalone());
     for uid in uids {
@@ -65,7 +71,7 @@ pub(super) fn group_by_slot<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) 
     by_slot.into_iter().map(|(slot, uids)| (slot, Arc::from(uids))).collect()
 }
 
-/// About the memory that a list of recipients takes.
+/// Returns the approximate memory used by a list of recipients, in bytes.
 pub(super) fn uids_size(uids: &[Text]) -> usize {
     size_of_val(uids) + uids.iter().map(|uid| uid.len()).sum::<usize>()
 }
@@ -82,23 +88,23 @@ impl Recipients {
     }
 }
 
-/// What is known of the members, who receive, and what is being read of them.
+/// The cached recipients of a channel, and the state of their loads.
 #[repr(C)]
 #[derive(Clone, Debug)]
 pub(super) struct MemberCache {
     recipients: Recipients,
-    /// A push that takes several pages of recipients.
+    /// The current push, if it has several pages of recipients.
     scan: Option<Box<MemberScan>>,
-    /// Of the last read.
+    /// The id of the latest load. Results with another id are stale.
     load_id: u64,
-    /// When members that could not be read are read again, if no other read begins before.
+    /// The time at which to retry a failed load, unless another load starts first.
     retry_at: Instant,
 }
 
 impl MemberCache {
     pub fn new(ctx: &Ctx, key: &ChannelKey, activation: u64) -> Self {
         let recipients = Recipients::for_channel(ctx, key);
-        // No two channels in memory may take each other's for theirs.
+        // Derive load ids from the activation, so that a channel never accepts the load result of another channel.
         Self { recipients, scan: None, load_id: activation << 24, retry_at: Instant::NEVER }
     }
 
@@ -125,16 +131,16 @@ impl MemberCache {
         self.scan.as_deref_mut()
     }
 
-    /// The page that is on its way, if there is one, comes for nobody.
+    /// Ends the scan. The result of a page load that is still in flight will be ignored.
     pub fn end_scan(&mut self) {
         if self.scan.take().is_some() {
             self.load_id += 1;
         }
     }
 
-    /// A list changed: who receives is asked again with the next push.
+    /// Invalidates the cached recipients after a list changed. The next push reloads them.
     pub fn on_record_changed(&mut self, ctx: &Ctx, record: &ChannelRecord) {
-        // A push that is under way goes on in the list as it is now, behind whom it has reached.
+        // A scan in progress continues in the new list, after the last member that it reached.
         if let Some(scan) = &mut self.scan {
             scan.generation = record.list(ListKind::Members).generation;
         }
@@ -144,7 +150,7 @@ impl MemberCache {
         self.invalidate();
     }
 
-    /// Begins to read who receives: the record first, if it is not known.
+    /// Starts loading the recipients. Loads the channel's record first if `policy` does not have it.
     pub fn load(&mut self, ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), index: u32, policy: &PolicyCache) {
         self.recipients = Recipients::Loading;
         (self.load_id, self.retry_at) = (self.load_id + 1, Instant::NEVER);
@@ -156,7 +162,7 @@ impl MemberCache {
         ctx.load(LoadWaiter::ChannelMembers(index, self.load_id), [query]);
     }
 
-    /// A push that is read page by page: see [`Self::load_next_page`].
+    /// Starts a push whose recipients are read page by page with [`Self::load_next_page`].
     pub fn start_scan(&mut self, push_id: u64, deliveries: Deliveries, policy: &PolicyCache) {
         let generation = policy.list(ListKind::Members).generation;
         let last_uid = Text::default();
@@ -173,10 +179,10 @@ impl MemberCache {
         self.scan = Some(Box::new(scan));
     }
 
-    /// Reads the next page of a walk.
+    /// Loads the next page of the current scan.
     pub fn load_next_page(&mut self, ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), index: u32) {
         let Some(scan) = &mut self.scan else { return };
-        debug_assert!(scan.page.is_none(), "a page that nobody was told of is passed over");
+        debug_assert!(scan.page.is_none(), "the previous page of members must be sent before the next one is loaded");
         (self.load_id, self.retry_at) = (self.load_id + 1, Instant::NEVER);
         scan.load_id = self.load_id;
         let query = members_query(ctx, slot, key, scan.generation, &scan.last_uid);
@@ -190,7 +196,8 @@ fn members_query(ctx: &Ctx, slot: SlotId, key: &ChannelKey, generation: u64, aft
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// The uids of a page. The visitor comes with the first one, whatever page of the members they are on.
+/// Groups a page of members by slot. The channel's visitor is always part of the first page, regardless of the uid
+/// order.
 fn page_targets(ctx: &Ctx, key: &ChannelKey, uids: &[Text], is_first_page: bool) -> PushTargets {
     let visitor = kind::visitor(key);
     let others = uids.iter().map(|u| &**u).filter(|u| Some(*u) != visitor);
@@ -198,11 +205,13 @@ fn page_targets(ctx: &Ctx, key: &ChannelKey, uids: &[Text], is_first_page: bool)
 }
 
 impl Channels {
-    /// Members were read; `None` = the store could not.
+    /// Handles a loaded channel record or page of members, and continues the distribution.
+    ///
+    /// `results` is `None` if the load failed. The load is then retried later.
     pub fn on_members_loaded(&mut self, ctx: &mut Ctx, index: u32, load_id: u64, results: Option<Vec<QueryResult>>) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.members.load_id != load_id {
-            // A change came in between: whoever waits for the members asks again.
+            // The result is stale because of a change during the load. Reload the members if they are still needed.
             match (&channel.members.scan, &channel.members.recipients) {
                 (Some(scan), _) if scan.load_id == load_id => {
                     channel.members.load_next_page(ctx, (channel.slot, &channel.key), index)
@@ -237,14 +246,14 @@ impl Channels {
                 } else {
                     debug_assert!(
                         matches!(channel.members.recipients, Recipients::Loading),
-                        "a page of a push that ended"
+                        "received a page of members for a scan that has already ended"
                     );
                     let cached = || Recipients::Cached(page_targets(ctx, &channel.key, &uids, true), false);
                     channel.members.recipients = if more { Recipients::TooMany } else { cached() };
                 }
                 self.distribute(ctx, index);
             }
-            // The store could not read: tried again by the timer.
+            // The load failed. The channel's timer retries it.
             _ => {
                 channel.members.retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
                 channel.arm(ctx, index);
@@ -252,7 +261,7 @@ impl Channels {
         }
     }
 
-    /// Members that could not be read are read again when it is time, if they are still wanted.
+    /// Retries a failed load of members if the retry is due and the members are still needed.
     pub(super) fn retry_members(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if channel.members.retry_at > ctx.now.mono {
@@ -265,7 +274,7 @@ impl Channels {
         if ctx.mutant(Mutant::FailedMemberReadNotRetried) {
             return;
         }
-        // A change may have come since: then they are unknown already.
+        // A change since the failure may already have reset the state to `Unknown`.
         if matches!(channel.members.recipients, Recipients::Loading) {
             channel.members.recipients = Recipients::Unknown;
         }
@@ -274,17 +283,16 @@ impl Channels {
 }
 
 impl MemberScan {
-    /// The page that was read.
+    /// Takes the loaded page, if there is one.
     pub const fn take_page(&mut self) -> Option<PushTargets> {
         self.page.take()
     }
 
-    /// There is no credit for it yet.
+    /// Puts back a page that cannot be sent yet for lack of credit.
     pub fn restore_page(&mut self, page: PushTargets) {
         self.page = Some(page);
     }
 
-    /// Number of the push.
     pub const fn push_id(&self) -> u64 {
         self.push_id
     }
@@ -293,7 +301,7 @@ impl MemberScan {
         &self.deliveries
     }
 
-    /// The member behind whom the page that was read begins.
+    /// Returns the uid after which the loaded page starts. Empty for the first page.
     pub const fn previous_last_uid(&self) -> &Text {
         &self.previous_last_uid
     }
@@ -302,7 +310,7 @@ impl MemberScan {
         self.last_uid.is_empty()
     }
 
-    /// A page was read.
+    /// Stores a loaded page and advances the scan position.
     fn set_page(&mut self, targets: PushTargets, more: bool, uids: &[Text]) {
         self.has_more = more;
         self.previous_last_uid = core::mem::take(&mut self.last_uid);
@@ -310,7 +318,7 @@ impl MemberScan {
         self.page = Some(targets);
     }
 
-    /// No page is left.
+    /// Returns whether the loaded page is the last one.
     pub const fn is_last_page(&self) -> bool {
         !self.has_more
     }

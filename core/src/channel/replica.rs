@@ -1,4 +1,5 @@
-//! The channel as the owner of its replica: inputs in, and what the group wants written, sent, committed and said.
+//! Drives a channel's Raft replica: passes inputs to the `RaftGroup` and handles its outputs, such as writes, messages,
+//! commits and reports.
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter};
@@ -20,9 +21,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Channels {
-    /// One input of the replica, and everything that follows from it.
+    /// Passes one input to the channel's Raft group and handles all resulting outputs.
     pub(super) fn step(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, input: Input) {
-        // Whoever is within a step already goes on with this one when its own outputs are dealt with.
+        // This call is nested in another step, which processes the input after its own outputs.
         if self.stepping {
             return self.deferred_inputs.push_back((index, input));
         }
@@ -49,7 +50,7 @@ impl Channels {
         self.after_step(ctx, index);
     }
 
-    /// Hands the newest record to the replica of this node, if that takes part.
+    /// Passes the latest assignment to the local replica, if the channel is running and the replica is a member.
     pub(super) fn install_assignment(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         let Some(assignment) = channel.control.assignment().cloned() else { return };
@@ -59,13 +60,14 @@ impl Channels {
         self.step_generation(ctx, slots, index, assignment.generation, Input::Assign(assignment));
     }
 
-    /// An input of the replica of `generation`; what is of an older one is void, a newer one begins a log.
+    /// Passes an input to the replica of `generation`. An input for an older generation is ignored, and an input for a
+    /// newer one may start a new log.
     fn step_generation(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
         let channel = &self.slab[index as usize];
         if channel.head.is_stale(generation) {
             return;
         }
-        // Wherever the slot is led, who settled and left memory goes on in its epoch.
+        // A leader that quiesced and was evicted resumes in its epoch, regardless of which node leads the slot.
         let input = match input {
             Input::Assign(assignment) if !channel.leading && channel.head.can_resume(ctx, &assignment) => {
                 Input::Resume(assignment)
@@ -83,7 +85,8 @@ impl Channels {
         self.step(ctx, slots, index, input);
     }
 
-    /// Something for the replica of this node: from another node, or from this one as the slot's leader.
+    /// Routes an input to the local replica, or to the controller if it is a fence response. The input comes from
+    /// another node, or from this node as the slot's leader.
     pub(super) fn route_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
         let channel = &mut self.slab[index as usize];
         if let Input::Message(envelope) = &input
@@ -104,9 +107,11 @@ impl Channels {
         }
     }
 
-    /// The same from another node. A fence, a leader or the slot brings a replica into memory: a leader that settled does not
-    /// know that a follower restarted, or left memory, and goes on where it was. It may have nothing to say but the beat that
-    /// confirms a read.
+    /// Handles an input from another node for the local replica of channel `key`.
+    ///
+    /// A fence, an assignment or a message from the channel's leader loads the replica into memory. This is needed
+    /// because a quiesced leader does not know that a follower restarted or was evicted, and continues where it
+    /// stopped. Its only message may be the heartbeat that confirms a read.
     pub fn on_peer_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64, input: Input) {
         if ctx.mutant(Mutant::EvictedFollowerNotReloaded)
             && !self.by_key.contains_key(key)
@@ -134,7 +139,7 @@ impl Channels {
         }
     }
 
-    /// The link to a process broke: no channel waits any longer to be handed over to it.
+    /// Aborts the leadership handovers to `peer` after the link to it was lost.
     pub fn on_peer_down(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: Replica) {
         let is_handing_over = |c: &Channel| c.group.as_ref().is_some_and(|g| g.is_handing_over());
         let waiting: Vec<u32> = self.slab.iter().filter(|(_, c)| is_handing_over(c)).map(|(i, _)| i as u32).collect();
@@ -143,7 +148,7 @@ impl Channels {
         }
     }
 
-    /// Leads, and has something to do; or it is being loaded, and will be seen to.
+    /// Returns whether the channel is being loaded, or this replica leads it and has not quiesced.
     #[must_use]
     pub fn is_active(&self, key: &ChannelKey) -> bool {
         let channel = self.by_key.get(key).map(|i| &self.slab[*i as usize]);
@@ -152,17 +157,19 @@ impl Channels {
         })
     }
 
-    /// A link that was full is not any more: leaders give their followers what they lack.
+    /// Resumes replication in the channels that were paused by a full link. Called when a link has capacity again.
     pub fn resume_paused(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         for index in core::mem::take(&mut self.paused) {
             self.step(ctx, slots, index, Input::Tick);
         }
     }
 
+    /// Writes the head row, schedules further work and rearms the timer, as needed after a Raft step.
     fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.head.needs_write() {
-            // Alone: the epoch's promise, or nothing; rows of a write bring it along.
+            // The step's writes normally include the head row. If a write of it is still needed, for example for the
+            // hard state, write it separately.
             channel.write_head(ctx);
         }
         if channel.admission.has_ready() && channel.is_serving() && !channel.is_appending() {
@@ -211,12 +218,13 @@ impl Channels {
                 } else if let Some(to) = slots.leader(slot) {
                     ctx.send_report(to, &key, generation, report);
                 }
-                // Perhaps the epoch is committed now: reads that waited for that are confirmed.
+                // The epoch may be committed now, so retry the reads that waited for that.
                 self.retry_reads(ctx, slots, index);
             }
             Output::Quiesced { .. } => ctx.counters.channels_quiesced += 1,
             Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: channel.slot, alarm }),
-            // What became of a proposal is seen in the same step, by the commit index, or by the role. There are no snapshots.
+            // `Outcome` is not needed, because the commit index or the role shows the result of a proposal in the same
+            // step. Channel groups do not use snapshots.
             Output::Outcome { .. }
             | Output::ReadSnapshot { .. }
             | Output::WriteSnapshot { .. }
@@ -248,7 +256,7 @@ impl Channels {
         ctx.persist(PersistWaiter::ChannelGroup(index, channel.replica_instance, token), class);
     }
 
-    /// A write of the replica is durable.
+    /// Notifies the Raft group that the write `token` is durable. Does nothing if the replica was replaced or evicted.
     pub fn on_persisted(
         &mut self,
         ctx: &mut Ctx,
@@ -268,7 +276,6 @@ impl Channels {
         }
     }
 
-    /// This replica leads.
     fn become_leader(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if core::mem::replace(&mut channel.leading, true) {
@@ -281,7 +288,8 @@ impl Channels {
         channel.schedule(ctx, index);
     }
 
-    /// This replica does not lead, or not any more: what was promised to nobody yet is refused, or of unknown outcome.
+    /// Clears the leader state if this replica was the leader. SENDs that were not acked yet are rejected or end with
+    /// an unknown outcome.
     pub(super) fn step_down(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if !core::mem::replace(&mut channel.leading, false) {
@@ -298,6 +306,7 @@ impl Channels {
 }
 
 impl Channel {
+    /// Builds a query for the log rows from seq `from` to `to` inclusive.
     pub(super) fn log_query(&self, from: u64, to: u64, rows_max: u32, bytes_max: usize) -> Query {
         Query::Range {
             family: Family::Log,
@@ -309,12 +318,12 @@ impl Channel {
         }
     }
 
-    /// What readers are told when it does not serve.
+    /// Returns the refusal for reads that the channel cannot serve.
     pub(super) fn refusal(&self) -> Refusal {
         self.fault.filter(|_| self.phase == Phase::Stopped).map_or(Refusal::Busy, Refusal::Store)
     }
 
-    /// Whether the replica takes part in deciding anything now.
+    /// Returns whether the channel is loaded and not stopped.
     pub(super) fn is_running(&self) -> bool {
         self.phase == Phase::Running
     }

@@ -1,4 +1,5 @@
-//! What a write of the replica means in rows: the log, its indexes, marks, the head row and the dirty row (docs/internals/storage.md).
+//! Translates the writes of a Raft replica into store rows: the log, its indexes, the epoch markers, the head row and
+//! the dirty row (docs/internals/storage.md).
 
 use super::{Channel, Channels, recent_cache};
 use crate::ctx::Ctx;
@@ -12,7 +13,7 @@ use crate::store::{Family, Record, keys};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
-/// Rows of entries, cut from chunks that they share.
+/// Encodes log rows into slices of shared chunks, to avoid one allocation per row.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RowEncoder {
     scratch: Vec<u8>,
@@ -32,8 +33,12 @@ impl RowEncoder {
 }
 
 impl Channels {
+    /// Adds the rows for one Raft write operation to the current batch.
+    ///
     /// # Errors
-    /// The leader sent what cannot be a message of this channel, or asks for what this version does not do.
+    ///
+    /// Fails if the leader sent an entry that is not a valid message of this channel, or requested an operation that
+    /// this version does not support.
     pub(super) fn write_op(&mut self, ctx: &mut Ctx, index: u32, op: Op) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         match op {
@@ -69,6 +74,8 @@ impl Channels {
         Ok(())
     }
 
+    /// Writes one epoch marker or entry. An entry that this leader proposed has its record in `staged`. Any other entry
+    /// came from another leader and is decoded from its row.
     fn append_item(&mut self, ctx: &mut Ctx, index: u32, item: Item) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         let entry = match item {
@@ -99,7 +106,8 @@ impl Channels {
                 }
                 if record.is_tombstone() {
                     ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.channel_no(), entry.index), row);
-                    // It is committed and handed on, and no restart may think otherwise.
+                    // A tombstone is already committed and distributed. Write the head row with it, so that this is
+                    // still known after a restart.
                     channel.head.request_write();
                     channel.last_active = ctx.now.mono;
                     return Ok(());
@@ -120,7 +128,9 @@ impl Channels {
 }
 
 impl Channel {
-    /// The log row and what is found by it. `hash` is that of the payload, for entries that can be repeated.
+    /// Writes the log row of an entry and its index rows.
+    ///
+    /// `hash` is the payload hash for the dedup row, or `None` if the entry has no dedup key.
     fn write_entry_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -149,7 +159,7 @@ impl Channel {
         self.head.record_sender_seq(&record.from_uid, seq, self.hw());
     }
 
-    /// Takes back what [`Self::index_rows`] wrote of an entry that was cut.
+    /// Deletes the index rows that [`Self::write_entry_rows`] wrote for an entry that was truncated.
     fn delete_index_rows(&self, ctx: &mut Ctx, scratch: &mut BytesMut, entry: &Entry) -> Result<(), CorruptRow> {
         let Body::Data(row) = &entry.body else { return Err(CorruptRow) };
         let record = Record::decode(entry.index, row)?;
@@ -171,7 +181,7 @@ impl Channel {
         ctx.batch().delete(Family::Index, scratch);
     }
 
-    /// The head row follows.
+    /// Adds the current head row to the write batch.
     pub(super) fn write_head(&mut self, ctx: &mut Ctx) {
         self.head.write(ctx, self.slot, &self.key, self.group.as_deref());
     }

@@ -1,5 +1,7 @@
-//! The channels of a slot whose leader changes (cluster-and-raft 4.23). The old leader lets them settle if it has the time. The new one
-//! takes up those that somebody wants at once, and the [dirty](super::dirty) ones at a pace.
+//! Prepares the channels of a slot for a transfer of the slot's leadership (cluster-and-raft 4.23).
+//!
+//! The old leader quiesces the channels if it has time. The new leader activates requested channels immediately, and
+//! [dirty](super::dirty) channels at a limited rate.
 
 use super::{Channel, Channels};
 use crate::ctx::Ctx;
@@ -12,7 +14,7 @@ use crate::slot::Slots;
 use alloc::vec::Vec;
 
 impl Channels {
-    /// Slots in which a SEND is not answered, or a message not pushed. Looks at all channels.
+    /// Returns the slots that have an unacked SEND or a message that is not pushed yet. Scans all channels.
     #[must_use]
     pub fn busy_slots(&self) -> BTreeSet<SlotId> {
         let idle = |c: &Channel| {
@@ -24,7 +26,8 @@ impl Channels {
         self.slab.iter().filter(|(_, c)| !idle(c)).map(|(_, c)| c.slot).collect()
     }
 
-    /// Whether that member lacks much of an active channel of the slot. Looks at all channels.
+    /// Returns whether `member` is more than `limits::BALANCE_LAG_MAX` entries behind in any active channel of `slot`.
+    /// Scans all channels.
     #[must_use]
     pub fn is_member_lagging(&self, slot: SlotId, member: Replica) -> bool {
         let mut groups = self.slab.iter().filter(|(_, c)| c.slot == slot).filter_map(|(_, c)| c.group.as_ref());
@@ -34,7 +37,9 @@ impl Channels {
         })
     }
 
-    /// Those of the slot that owe nothing settle now: its next leader neither elects them nor pushes their last messages again.
+    /// Immediately quiesces the channels of `slot` that have no pending work.
+    ///
+    /// The slot's next leader then does not have to elect leaders for them or redeliver their last messages.
     pub fn quiesce_slot(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) {
         let led = self.slab.iter().filter(|(_, c)| c.slot == slot && c.leading && c.head.is_dirty());
         for index in led.map(|(index, _)| index).collect::<Vec<_>>() {

@@ -1,6 +1,9 @@
-//! Events of messages at the authority of their channel (semantics 7), so that they share its order of distribution. What deltas add
-//! up to is kept here; every other event, and the first delta of a lane, is a command of the slot. Of one message one thing happens
-//! after another: what comes while a command is under way waits behind it.
+//! Handles message events, such as streamed text (semantics 7). Events run at the channel's authority, so that they are
+//! distributed in order with the channel's messages.
+//!
+//! Deltas are accumulated in memory. The first delta of a lane and all other events are proposed as commands to the
+//! slot. The events of one message are processed sequentially: while a command is in flight, later events wait in a
+//! queue.
 
 use super::{Channels, Phase};
 use crate::api::EventResponse;
@@ -27,43 +30,45 @@ use bytes::Bytes;
 use wukong_proto::events::{EventData, SnapshotBuilder, parse_end_payload, with_snapshot};
 use wukong_proto::{Event, Flags, Text};
 
-/// What the deltas of a lane add up to.
+/// The accumulated deltas of one lane.
 #[derive(Clone, Debug, Default)]
 struct LaneBuffer {
-    /// None: all of it is stored.
+    /// The stored snapshot plus the deltas received since. `None` if all of the text is stored.
     text: Option<SnapshotBuilder>,
-    /// Bytes of its stored snapshot, which `text` began with and will replace.
+    /// The size in bytes of the lane's stored snapshot, which `text` started from and will replace.
     stored_bytes: usize,
-    /// Seq of the lane's last stored event.
+    /// The seq of the lane's last stored event.
     seq: u64,
-    /// Hashes of the ids of its last deltas.
+    /// The hashes of the most recent delta event ids, used to detect duplicates.
     recent_delta_ids: VecDeque<u64>,
 }
 
+/// The in-memory event state of one message.
 #[derive(Clone, Debug, Default)]
 struct Stream {
     lanes: BTreeMap<Text, LaneBuffer>,
-    /// The id of the message that `live` is of if that has an audience, else 0.
+    /// The id of the message that `lanes` belongs to if that message has an audience, and otherwise 0.
     restricted_message_id: i64,
-    /// Bytes of the snapshots that are stored.
+    /// The total size of the message's stored snapshots, in bytes.
     stored_bytes: usize,
-    /// The event whose command is under way, and its ticket.
+    /// The proposal id and the event of the command in flight.
     in_flight: Option<(u64, Box<EventJob>)>,
+    /// Events that wait for the command in flight, oldest first.
     waiting: VecDeque<Box<EventJob>>,
     last_active: Instant,
 }
 
-/// A message, by its channel and the number that its sender gave it.
+/// Identifies a message by its channel and its `client_msg_no`.
 type MessageKey = (ChannelKey, Text);
 
-/// Messages that events are added to.
+/// The messages of one shard that are currently receiving events.
 #[derive(Clone, Debug)]
 pub(super) struct Streams {
     streams: BTreeMap<MessageKey, Stream>,
-    /// Commands under way.
+    /// The message of each command in flight, by proposal id.
     proposals: BTreeMap<u64, MessageKey>,
     next_proposal_id: u64,
-    /// Bytes of all text in memory.
+    /// The total size of all text in memory, in bytes.
     bytes: usize,
     timer_at: Instant,
 }
@@ -75,7 +80,7 @@ impl Default for Streams {
     }
 }
 
-/// What an event is, by its type (http-api 5.1).
+/// The kind of an event, derived from its type string (http-api 5.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EventKind {
     Delta,
@@ -97,7 +102,7 @@ fn parse_kind(event_type: &str) -> EventKind {
     }
 }
 
-/// As types are compared and stored.
+/// Returns the event type in the form in which it is compared and stored: trimmed and in lowercase.
 fn normalize_event_type(event_type: &Text) -> Text {
     Text::from(event_type.trim().to_lowercase())
 }
@@ -106,7 +111,7 @@ fn normalize_event_type(event_type: &Text) -> Text {
 trait EventJobExt {
     fn kind(&self) -> EventKind;
     fn lane(&self) -> Text;
-    /// The hook event for this job, if the job ends lanes and a feed subscribes to the channel.
+    /// Returns the hook parameters for this event if it ends one or more lanes and a feed subscribes to the channel.
     fn hook_params(&self, ctx: &Ctx) -> Option<StreamHookParams>;
     fn message_key(&self) -> MessageKey;
     fn respond(&self, ctx: &mut Ctx, result: Result<(u64, LaneStatus), Refusal>);
@@ -163,7 +168,7 @@ impl LaneBuffer {
         self.text.as_ref().map_or(0, SnapshotBuilder::len)
     }
 
-    /// What it takes of `limits::EVENT_SNAPSHOT_BYTES_MAX`.
+    /// Returns the number of bytes that this lane counts toward `limits::EVENT_SNAPSHOT_BYTES_MAX`.
     fn quota_bytes(&self) -> usize {
         self.bytes().max(self.stored_bytes)
     }
@@ -174,12 +179,13 @@ impl Stream {
         self.lanes.values().map(LaneBuffer::bytes).sum()
     }
 
-    /// What all lanes take of `limits::EVENT_SNAPSHOT_BYTES_MAX`.
+    /// Returns the number of bytes that all lanes together count toward `limits::EVENT_SNAPSHOT_BYTES_MAX`.
     fn quota_bytes(&self) -> usize {
         self.stored_bytes + self.lanes.values().map(|buffer| buffer.quota_bytes() - buffer.stored_bytes).sum::<usize>()
     }
 
-    /// Whether these snapshots leave the other lanes their room. What is in memory has its own already.
+    /// Returns whether storing `snapshots` keeps the message within its quota. Text in memory is already counted, so
+    /// only the growth of each lane needs free capacity.
     fn has_capacity_for(&self, snapshots: &[(Text, Bytes)]) -> bool {
         let growth = |(lane, snapshot): &(Text, Bytes)| {
             snapshot.len().saturating_sub(self.lanes.get(lane).map_or(0, LaneBuffer::quota_bytes))
@@ -190,13 +196,15 @@ impl Stream {
         fits_in_entry && snapshots.iter().map(growth).sum::<usize>() <= available
     }
 
-    /// The delta was added before: seq of its lane.
+    /// Returns the seq of the lane if `job` is a delta that was already added.
     fn duplicate_seq(&self, job: &EventJob) -> Option<u64> {
         let buffer = self.lanes.get(&job.lane()).filter(|_| job.kind() == EventKind::Delta)?;
         buffer.recent_delta_ids.contains(&delta_id(job)).then_some(buffer.seq)
     }
 
-    /// The command of an event, with what it is to take along from memory; none for a delta that needs none.
+    /// Builds the slot command for an event, including any buffered text that must be stored with it.
+    ///
+    /// Returns `None` for a delta whose lane is already buffered, because it needs no command.
     fn build_command(&self, ctx: &Ctx, job: &EventJob) -> Option<AppendEvent> {
         let (event, lane) = (&job.event, job.lane());
         let text = |lane: &Text| self.lanes.get(lane).and_then(|l| l.text.as_ref());
@@ -216,7 +224,7 @@ impl Stream {
             }
             EventKind::End(status) => {
                 let end_payload = parse_end_payload(&event.payload);
-                // Who says themselves what there is to see, knows.
+                // A snapshot in the end event takes precedence over the buffered text.
                 let explicit_snapshot = Some((lane.clone(), end_payload.snapshot)).filter(|(_, s)| !s.is_empty());
                 snapshots.extend(explicit_snapshot.or_else(|| snapshot_of(&lane)));
                 if ctx.mutant(Mutant::LostLaneStoredAsEmpty) && snapshots.is_empty() {
@@ -245,7 +253,7 @@ impl Stream {
         Some(command)
     }
 
-    /// A delta of a lane that is in memory.
+    /// Adds a delta to a buffered lane. `available` is the free part of the shard's limit on buffered text, in bytes.
     fn add_delta(&mut self, available: usize, job: &EventJob) -> Result<(), Refusal> {
         let total = self.quota_bytes();
         let buffer = self.lanes.get_mut(&job.lane()).ok_or(Refusal::StreamLost)?;
@@ -262,7 +270,8 @@ impl Stream {
         Ok(())
     }
 
-    /// An event of this job is stored: what memory has of its lanes is stored with it.
+    /// Updates the lane buffers after the event of `job` was stored. Releases the text that the event stored or
+    /// replaced.
     fn on_stored(&mut self, ctx: &Ctx, job: &EventJob, outcome: &EventOutcome) {
         (self.stored_bytes, self.restricted_message_id) = (outcome.bytes, job.audience_session.message_id);
         let lane = job.lane();
@@ -276,7 +285,7 @@ impl Stream {
             EventKind::Other | EventKind::Snapshot => {
                 if let Some(buffer) = self.lanes.get_mut(&lane) {
                     (buffer.seq, buffer.stored_bytes) = (outcome.lane.seq, outcome.lane.snapshot.len());
-                    // The ids of its deltas are still known.
+                    // Keep the buffer itself, so that duplicate deltas are still detected.
                     buffer.text.take_if(|_| job.kind() == EventKind::Snapshot);
                 }
             }
@@ -292,7 +301,10 @@ impl Stream {
 }
 
 impl Channels {
-    /// An event arrived at the authority of its channel.
+    /// Handles a message event that arrived at its channel's authority. The response is sent to `job.reply_to`.
+    ///
+    /// The event is rejected with `Refusal::Busy` if the slot is not led here or the message's queue is full. It is
+    /// rejected with `Refusal::StreamFull` if it would exceed the shard's limit on streams.
     pub fn on_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<EventJob>) {
         let message_key = job.message_key();
         let exists = self.streams.streams.contains_key(&message_key);
@@ -300,7 +312,7 @@ impl Channels {
             return job.respond(ctx, Err(Refusal::Busy));
         }
         if !exists && self.streams.streams.len() >= limits::STREAMS_MAX {
-            // Nobody else's text goes for it.
+            // Reject the new stream instead of evicting the text of another one.
             return job.respond(ctx, Err(Refusal::StreamFull));
         }
         let stream = self.streams.streams.entry(message_key.clone()).or_default();
@@ -315,7 +327,7 @@ impl Channels {
         }
     }
 
-    /// Deals with what waits, up to the next command.
+    /// Processes the queued events of a message until one needs a slot command or the queue is empty.
     fn process_waiting(&mut self, ctx: &mut Ctx, slots: &mut Slots, message_key: &MessageKey) {
         while let Some(stream) = self.streams.streams.get_mut(message_key).filter(|s| s.in_flight.is_none()) {
             let Some(job) = stream.waiting.pop_front() else {
@@ -324,7 +336,8 @@ impl Channels {
                 }
                 return;
             };
-            // A message without a session is being written under this number, and its readers are shown what is in memory.
+            // The buffered text belongs to another message with the same `client_msg_no`, such as one without a
+            // session. The readers of that message see this buffer, so the two must not share it.
             if !stream.lanes.is_empty() && stream.restricted_message_id != job.audience_session.message_id {
                 job.respond(ctx, Err(CLIENT_MSG_NO_IN_USE));
                 continue;
@@ -360,6 +373,7 @@ impl Channels {
         }
     }
 
+    /// Adds a delta to its buffered lane, distributes it and responds.
     fn add_delta(&mut self, ctx: &mut Ctx, slots: &mut Slots, message_key: &MessageKey, job: &EventJob) {
         let Some(stream) = self.streams.streams.get_mut(message_key) else { return };
         let bytes_before = stream.bytes();
@@ -372,7 +386,9 @@ impl Channels {
         job.respond(ctx, result.map(|()| (seq, LaneStatus::Open)));
     }
 
-    /// A command of an event was applied, or not.
+    /// Handles the outcome of an event's slot command: responds to the caller and continues with the queued events.
+    ///
+    /// If the command failed or its outcome is unknown, the message's buffered text is discarded.
     pub fn on_event_applied(&mut self, ctx: &mut Ctx, slots: &mut Slots, proposal_id: u64, outcome: Outcome) {
         let Some(message_key) = self.streams.proposals.remove(&proposal_id) else { return };
         let Some(stream) = self.streams.streams.get_mut(&message_key) else { return };
@@ -381,7 +397,7 @@ impl Channels {
             let refusal =
                 if outcome == Outcome::Corrupt { Refusal::Store(StoreFault::Corrupt) } else { Refusal::Timeout };
             job.respond(ctx, Err(refusal));
-            // Nobody knows what is stored: what is in memory may be more, or less, than what follows it.
+            // The stored state is now unknown, so the buffered text may no longer continue it correctly.
             return self.remove_stream(ctx, &message_key);
         };
         match outcome.result {
@@ -421,7 +437,8 @@ impl Channels {
         job.respond(ctx, Ok((seq, status)));
     }
 
-    /// Whoever is there receives it, behind the messages that came before (7.3.3). Nobody else ever does.
+    /// Queues an event for the recipients that are online, after the channel's earlier messages (semantics 7.3.3).
+    /// Offline recipients never receive it.
     fn distribute_event(
         &mut self,
         ctx: &mut Ctx,
@@ -452,14 +469,14 @@ impl Channels {
         };
         let channel = &mut self.slab[index as usize];
         if channel.phase == Phase::Stopped || channel.outgoing.len() >= limits::OUTGOING_ENTRIES_MAX / 2 {
-            // It hands nothing on, or messages need the room.
+            // A stopped channel distributes nothing, and half of the queue is reserved for messages.
             ctx.counters.events_dropped += 1;
             return;
         }
         let StreamSession { from_uid, audience, .. } = job.audience_session.clone();
         let extras = Extras { audience, ..Extras::default() }.into_non_empty();
         let extras = ctx.mutate(Mutant::EventsIgnoreAudience, extras, None);
-        // Without a seq and not stored: nobody acknowledges it.
+        // The record has no seq and is not stored, so clients do not ack it.
         let record = Record { flags: Flags::NO_PERSIST, from_uid, extras, ..Record::default() };
         let (channel_key, event) = (channel.key.clone(), Some(Box::new(event)));
         channel.outgoing.push(Arc::new(Delivery { event, ..Delivery::message(channel_key, record, None) }));
@@ -467,7 +484,7 @@ impl Channels {
         channel.schedule(ctx, index);
     }
 
-    /// What is in memory of a message goes, and whoever waits is refused.
+    /// Discards the buffered text of a message and fails its queued and in-flight events.
     fn remove_stream(&mut self, ctx: &mut Ctx, message_key: &MessageKey) {
         let Some(stream) = self.streams.streams.remove(message_key) else { return };
         self.streams.bytes -= stream.bytes();
@@ -482,20 +499,21 @@ impl Channels {
         }
     }
 
-    /// These messages are deleted: the end of a lane must not store their text again.
+    /// Discards the buffered text of deleted messages, so that ending a lane cannot store that text again.
     pub fn end_streams(&mut self, ctx: &mut Ctx, key: &ChannelKey, client_msg_nos: Vec<Text>) {
         let channel = crate::ids::channel::base_key(key);
         client_msg_nos.into_iter().for_each(|client_msg_no| self.remove_stream(ctx, &(channel.clone(), client_msg_no)));
     }
 
-    /// The slot is led elsewhere now: who leads it knows nothing of what is in memory here.
+    /// Discards the streams of `slot` after its leadership moved. The new leader does not know about the text buffered
+    /// here.
     pub(super) fn remove_slot_streams(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let in_slot = |(channel, _): &&MessageKey| slot_of(&channel.id, ctx.config.slots) == slot;
         let to_remove: Vec<MessageKey> = self.streams.streams.keys().filter(in_slot).cloned().collect();
         to_remove.iter().for_each(|message_key| self.remove_stream(ctx, message_key));
     }
 
-    /// Text that nobody adds to any more goes.
+    /// Discards the streams that have been idle for `limits::STREAM_IDLE_TIMEOUT`.
     pub fn on_stream_timer(&mut self, ctx: &mut Ctx) {
         self.streams.timer_at = Instant::NEVER;
         let now = ctx.now.mono;
@@ -513,19 +531,20 @@ impl Channels {
 }
 
 impl Streams {
-    /// Events that are being stored, or wait behind one; and bytes that are counted and nowhere.
+    /// Returns the number of events that are in flight or queued, and the number of leaked bytes. Leaked bytes are the
+    /// difference between the `bytes` counter and the actual size of the buffers.
     pub fn in_flight_counts(&self) -> (usize, usize) {
         let waiting: usize = self.streams.values().map(|s| s.waiting.len() + usize::from(s.in_flight.is_some())).sum();
         let bytes: usize = self.streams.values().map(Stream::bytes).sum();
         (waiting.max(self.proposals.len()), self.bytes.abs_diff(bytes))
     }
 
-    /// Bytes of all text in memory.
+    /// Returns the total size of all text in memory, in bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Puts what is in memory of a message over what is stored of it (7.5.2).
+    /// Replaces the stored snapshots in `events` with the newer text buffered in memory (semantics 7.5.2).
     pub fn apply_overlay(&self, message_key: &MessageKey, events: &mut MessageEvents) {
         for (key, buffer) in self.streams.get(message_key).into_iter().flat_map(|s| &s.lanes) {
             let lane = events.lanes.iter_mut().find(|l| l.key == *key && l.has_unsaved_deltas);

@@ -1,5 +1,7 @@
-//! What one network address may do: how fast it connects, how many of its connections have not logged in yet, and how fast it may be
-//! wrong (docs/internals/architecture.md, "Before the login").
+//! Per-IP limits: the connection rate, the number of unauthenticated connections, and the rate of failed logins
+//! (docs/internals/architecture.md).
+//!
+//! Both rates are token buckets. Each bucket is stored as the time at which it will be full again.
 
 use crate::config::AddressLimits;
 use crate::limits;
@@ -10,42 +12,48 @@ use core::time::Duration;
 
 pub use wukong_base::network::Network;
 
-/// It opens connections too fast.
+/// The address has exceeded its connection rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ConnectRateExceeded;
 
+/// The rate limit state of one address.
 #[derive(Clone, Copy, Debug)]
 struct AddressState {
-    /// Until then the connections it opened are spread at the rate it is allowed; the burst is how far that may lie ahead.
+    /// When the connection bucket is full again. Each connection moves this time forward by one interval. The burst
+    /// size limits how far it may be in the future.
     connects_refill_at: Instant,
-    /// The same of its wrong logins.
+    /// When the failed login bucket is full again.
     failed_logins_refill_at: Instant,
+    /// Number of unauthenticated connections from this address.
     unauthenticated: u32,
 }
 
 impl AddressState {
-    /// It would be judged the same if nothing were known of it.
+    /// Returns `true` if the state is equivalent to that of an unknown address, so the entry can be evicted.
     fn is_idle(self, now: Instant) -> bool {
         self.unauthenticated == 0 && self.connects_refill_at <= now && self.failed_logins_refill_at <= now
     }
 }
 
-/// The addresses that were seen lately.
+/// Enforces the per-IP limits on one shard. Tracks at most `limits::ADDRESSES_MAX` recently seen addresses.
 #[derive(Clone, Debug)]
 pub(super) struct AddressLimiter {
     limits: AddressLimits,
-    /// Between two wrong logins of an address at this shard.
+    /// Minimum average time between failed logins of one address on this shard. Faster failures get a delayed response
+    /// once the burst is used up.
     failed_login_interval: Duration,
     states: Map<Network, AddressState>,
-    /// The keys of `known`, each once: the next to be looked at whether it can be forgotten comes first.
+    /// The keys of `states`, each exactly once, in the order in which they are checked for eviction.
     eviction_queue: VecDeque<Network>,
 }
 
-/// Addresses looked at for each connection: more than one, so that the table shrinks faster than it grows.
+/// Number of addresses checked for eviction per new connection. It is above one so that the table can shrink faster
+/// than it grows.
 const EVICT_SCAN_PER_CONNECT: usize = 4;
 
 impl AddressLimiter {
-    /// `shards`: connections of an address spread over so many.
+    /// Creates a limiter for one of `shards` shards. The connections of an address are spread over all shards, so each
+    /// shard allows only its share of the failed logins.
     pub fn new(limits: AddressLimits, shards: u8, hash_seed: u64) -> Self {
         let failed_login_interval = limits::FAILED_LOGIN_INTERVAL * u32::from(shards.max(1));
         Self {
@@ -56,7 +64,7 @@ impl AddressLimiter {
         }
     }
 
-    /// If these are other limits, every address begins with a whole burst.
+    /// Replaces the limits. If they differ from the current ones, the connection bucket of every address is refilled.
     pub fn set_limits(&mut self, now: Instant, limits: AddressLimits) {
         if core::mem::replace(&mut self.limits, limits) != limits {
             for network in &self.eviction_queue {
@@ -65,14 +73,16 @@ impl AddressLimiter {
         }
     }
 
-    /// Whether one more connection of it that has not logged in is one too many.
+    /// Returns `true` if `network` has reached its limit of unauthenticated connections.
     pub fn is_full(&self, network: Network) -> bool {
         let max = self.limits.unauthenticated;
         max > 0 && self.states.get(&network).is_some_and(|state| state.unauthenticated >= max)
     }
 
-    /// Counts a connection as one that has not logged in, until [`Self::settled`]. None: it is not counted, because the table
-    /// is full of addresses that cannot be forgotten yet; the limits of the whole shard still hold.
+    /// Admits a new connection and counts it as unauthenticated until [`Self::release_unauthenticated`] is called.
+    ///
+    /// Returns `Ok(None)` if the connection is admitted but not counted because the address table is full. The
+    /// per-shard limits still apply to it.
     pub fn try_connect(&mut self, now: Instant, network: Network) -> Result<Option<Network>, ConnectRateExceeded> {
         self.evict_idle(now);
         let fresh = AddressState { connects_refill_at: now, failed_logins_refill_at: now, unauthenticated: 0 };
@@ -98,25 +108,25 @@ impl AddressLimiter {
         Ok(Some(network))
     }
 
-    /// One of its logins was wrong: how long the answer has to wait.
+    /// Records a failed login and returns how long to delay the response.
     pub fn on_failed_login(&mut self, now: Instant, network: Network) -> Duration {
         let Some(state) = self.states.get_mut(&network) else { return Duration::ZERO };
         let (burst_window, delay_max) = (limits::FAILED_LOGIN_BURST_WINDOW, limits::FAILED_LOGIN_DELAY_MAX);
         let refill_at = state.failed_logins_refill_at.max(now);
-        // Whoever goes on for hours is forgiven as soon as others.
+        // Cap the penalty, so that an address that has failed for hours recovers as quickly as any other.
         state.failed_logins_refill_at = (refill_at + self.failed_login_interval).min(now + burst_window + delay_max);
         refill_at.since(now).saturating_sub(burst_window)
     }
 
-    /// A connection that was counted has logged in, or is gone.
+    /// Stops counting a connection that has logged in or closed.
     pub fn release_unauthenticated(&mut self, network: Network) {
         if let Some(state) = self.states.get_mut(&network) {
             state.unauthenticated -= 1;
         }
     }
 
-    /// Connections that are counted as such, of all addresses.
-    #[expect(clippy::disallowed_methods, reason = "a sum has no order")]
+    /// Returns the number of counted unauthenticated connections, summed over all addresses.
+    #[expect(clippy::disallowed_methods, reason = "the sum does not depend on the iteration order")]
     pub fn unauthenticated(&self) -> usize {
         self.states.values().map(|state| state.unauthenticated as usize).sum()
     }
@@ -158,9 +168,9 @@ mod tests {
         assert_eq!(accepted(1_050, 5), 0);
         assert_eq!(accepted(1_100, 5), 1);
         assert_eq!(accepted(1_250, 5), 1);
-        assert_eq!(accepted(9_000, 5), 3, "a pause gives the burst again, no more");
+        assert_eq!(accepted(9_000, 5), 3, "an idle period refills the bucket only up to the burst size");
         assert_eq!(limiter.try_connect(at(9_000), ip("10.0.0.1")), Err(ConnectRateExceeded));
-        assert!(limiter.try_connect(at(9_000), ip("10.0.0.2")).is_ok(), "another address has limits of its own");
+        assert!(limiter.try_connect(at(9_000), ip("10.0.0.2")).is_ok(), "each address has its own limit");
     }
 
     #[test]
@@ -169,7 +179,7 @@ mod tests {
             AddressLimiter::new(AddressLimits { connects_per_second: 0, connect_burst: 0, unauthenticated: 2 }, 1, 1);
         let first = limiter.try_connect(at(1), ip("10.0.0.1")).unwrap().unwrap();
         assert!(limiter.try_connect(at(1), ip("10.0.0.1")).is_ok());
-        assert!(limiter.is_full(ip("::ffff:10.0.0.1")), "the same address");
+        assert!(limiter.is_full(ip("::ffff:10.0.0.1")), "an IPv4-mapped address counts as the IPv4 address");
         assert!(!limiter.is_full(ip("10.0.0.2")));
         limiter.release_unauthenticated(first);
         assert!(!limiter.is_full(ip("10.0.0.1")));
@@ -195,7 +205,8 @@ mod tests {
         for n in 0..limits::ADDRESSES_MAX as u32 {
             limiter.release_unauthenticated(address(n));
         }
-        // All but one log in; time passes; whoever comes makes room.
+        // All connections have logged in. Later, one address stays unauthenticated while new connections evict the idle
+        // entries.
         let retained = limiter.try_connect(at(10_000), address(7)).unwrap();
         assert!(retained.is_some());
         for n in 0..total {
@@ -216,11 +227,11 @@ mod tests {
         };
         assert_eq!(delays(0, 17), [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 4, 4, 4]);
         assert_eq!(delays(2_000, 3), [2, 3, 4]);
-        assert_eq!(delays(15_000, 3), [0, 0, 0], "as good as new");
-        // One wrong app that tries again every few seconds is never slow.
+        assert_eq!(delays(15_000, 3), [0, 0, 0], "the bucket has refilled");
+        // A single misconfigured client that retries every 1.5 s is never delayed.
         assert!((20..500).all(|s| delays(s * 1_500, 1) == [0]));
-        assert_eq!(limiter.on_failed_login(at(0), ip("10.0.0.2")), Duration::ZERO, "nothing is known of it");
-        // With many shards each of them sees a part.
+        assert_eq!(limiter.on_failed_login(at(0), ip("10.0.0.2")), Duration::ZERO, "an unknown address is not delayed");
+        // With many shards, each shard allows only its share of the failed logins.
         let mut limiter = AddressLimiter::new(LIMITS, 16, 1);
         limiter.try_connect(at(0), ip("10.0.0.1")).unwrap();
         assert_eq!([0; 3].map(|_| limiter.on_failed_login(at(0), ip("10.0.0.1")).as_secs()), [0, 4, 4]);

@@ -1,20 +1,23 @@
-//! Base64 in groups of 48 bytes, in arithmetic that compilers turn into vector instructions. A message has some 1,500 bytes of it; with
-//! a table look-up for each it was a quarter of what a message costs. What is not a whole, clean group is left to the crate.
+//! Fast base64 for message encryption. It processes groups of 48 bytes with arithmetic that the compiler can vectorize.
+//!
+//! A message needs about 1,500 bytes of base64. With one table lookup per byte, that was a quarter of the CPU cost of a
+//! message. When decoding, the last group, which may be partial or padded, is left to the `base64` crate.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Bytes of a group, and characters of its text: no padding, and one block of MD5.
+/// Number of raw bytes in a group. A group encodes without padding to exactly one MD5 block.
 pub const GROUP_BYTES: usize = 48;
+/// Number of base64 characters in an encoded group.
 pub const GROUP_CHARS: usize = text_len(GROUP_BYTES);
 
-/// Length of the padded base64 of `len` bytes.
+/// Returns the length of the padded base64 encoding of `len` bytes.
 #[must_use]
 pub const fn text_len(len: usize) -> usize {
     len.div_ceil(3) * 4
 }
 
-/// The text of a group.
+/// Encodes one full group.
 #[must_use]
 pub fn encode(group: &[u8; GROUP_BYTES]) -> [u8; GROUP_CHARS] {
     let mut text = [0; GROUP_CHARS];
@@ -26,7 +29,8 @@ pub fn encode(group: &[u8; GROUP_BYTES]) -> [u8; GROUP_CHARS] {
     text
 }
 
-/// The text of the first `len` bytes of a group, padded. The rest of it has to be zeros.
+/// Encodes the first `len` bytes of `group` into `text`, with padding, and returns the number of characters. The
+/// remaining bytes of `group` must be zero.
 pub fn encode_last(group: &[u8; GROUP_BYTES], len: usize, text: &mut [u8; GROUP_CHARS]) -> usize {
     *text = encode(group);
     let end = text_len(len);
@@ -34,8 +38,9 @@ pub fn encode_last(group: &[u8; GROUP_BYTES], len: usize, text: &mut [u8; GROUP_
     end
 }
 
-/// Decodes padded base64 into `out`, which has room for it ([`base64::decoded_len_estimate`]), and tells how many bytes. None: it is
-/// not base64.
+/// Decodes padded base64 into `out` and returns the number of bytes written, or `None` if `text` is invalid.
+///
+/// `out` must be at least [`base64::decoded_len_estimate`] bytes long.
 pub fn decode(text: &[u8], out: &mut [u8]) -> Option<usize> {
     // The last group may have padding.
     let full_groups = text.len().saturating_sub(1) / GROUP_CHARS;
@@ -51,7 +56,7 @@ pub fn decode(text: &[u8], out: &mut [u8]) -> Option<usize> {
     STANDARD.decode_slice(rest, tail).ok().map(|len| full_groups * GROUP_BYTES + len)
 }
 
-/// False: it is not base64, or padded.
+/// Decodes one full group. Returns `false` if `text` contains padding or an invalid character.
 fn decode_group(text: &[u8; GROUP_CHARS], bytes: &mut [u8; GROUP_BYTES]) -> bool {
     let mut values = *text;
     values.iter_mut().for_each(|c| *c = decode_char(*c));
@@ -63,23 +68,23 @@ fn decode_group(text: &[u8; GROUP_CHARS], bytes: &mut [u8; GROUP_BYTES]) -> bool
     values.iter().fold(0, |acc, v| acc | v) < 64
 }
 
-/// Eight times six bits, each in a byte of its own, the first in the lowest.
+/// Splits 48 bits into eight 6-bit values, one per byte. The most significant value goes into the lowest byte.
 const fn unpack_sextets(bits: u64) -> u64 {
     let halves = bits >> 24 | (bits & 0x00FF_FFFF) << 32;
     let quarters = (halves >> 12) & 0x0FFF_0000_0FFF | (halves & 0x0FFF_0000_0FFF) << 16;
     (quarters >> 6) & 0x003F_003F_003F_003F | (quarters & 0x003F_003F_003F_003F) << 8
 }
 
-/// The opposite of [`spread`].
+/// The inverse of [`unpack_sextets`].
 const fn pack_sextets(bytes: u64) -> u64 {
     let quarters = (bytes & 0x003F_003F_003F_003F) << 6 | (bytes >> 8) & 0x003F_003F_003F_003F;
     let halves = (quarters & 0x0FFF_0000_0FFF) << 12 | (quarters >> 16) & 0x0FFF_0000_0FFF;
     (halves & 0x00FF_FFFF) << 24 | halves >> 32
 }
 
-/// The character of a number below 64.
+/// Returns the base64 character for a value below 64.
 const fn encode_char(n: u8) -> u8 {
-    // From one range of characters to the next: A to Z, a to z, 0 to 9, + and /.
+    // Each step adds the offset to the next range of the alphabet: A-Z, a-z, 0-9, `+`, `/`.
     let mut c = n + b'A';
     c += if n >= 26 { b'a' - b'Z' - 1 } else { 0 };
     c -= if n >= 52 { b'z' + 1 - b'0' } else { 0 };
@@ -88,7 +93,7 @@ const fn encode_char(n: u8) -> u8 {
     c
 }
 
-/// The opposite of [`letter`]; of any other character 255.
+/// The inverse of [`encode_char`]. Returns 255 for a character outside the alphabet.
 const fn decode_char(c: u8) -> u8 {
     let mut n = 255;
     n = if c.wrapping_sub(b'A') < 26 { c.wrapping_sub(b'A') } else { n };

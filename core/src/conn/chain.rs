@@ -1,4 +1,5 @@
-//! What a SEND passes at its connection's shard (semantics 2.6, 4.4), in order.
+//! The checks that a SEND passes on the shard that owns its connection, before it is forwarded to the channel authority
+//! (semantics 2.6, 4.4).
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
@@ -7,31 +8,36 @@ use crate::mutants::Mutant;
 use crate::shard_msg::{SendEvent, WorkClass};
 use wukong_proto::ReasonCode;
 
-/// What a stage decided.
+/// The decision of one stage about a SEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StageResult {
+    /// Run the next stage.
     Continue,
-    /// The last stage: hand the event to the leader of this slot.
+    /// Forward the SEND to this slot leader. Only the last stage returns this.
     Route(SlotLeader),
-    /// No credit for this near shard: the event waits, and its connection's later events behind it.
+    /// There is no credit for this local shard. The SEND and all later SENDs of its connection must wait.
     Wait(ShardAddr),
+    /// Reject the SEND with this reason code.
     Reject(ReasonCode),
 }
 
-/// Who sends, and what is known of them.
+/// The context in which a stage checks a SEND.
 pub struct SenderContext<'a> {
+    /// State shared by all state machines of the shard.
     pub ctx: &'a mut Ctx,
-    /// Their record forbids it.
+    /// `true` if the sender's user record has the send ban flag.
     pub send_ban: bool,
 }
 
-/// A named step of a chain.
+/// One named step of the SEND chain.
 pub struct Stage {
+    /// A short name that identifies the stage.
     pub name: &'static str,
+    /// Checks the SEND and may modify it.
     pub run: fn(&mut SenderContext<'_>, &mut SendEvent) -> StageResult,
 }
 
-/// The chain of a SEND at its owner.
+/// The stages that a client's SEND passes on the owner shard, in order.
 pub const USER_SEND_CHAIN: &[Stage] = &[
     Stage { name: "validate", run: validate },
     Stage { name: "visitor", run: check_visitor },
@@ -39,7 +45,7 @@ pub const USER_SEND_CHAIN: &[Stage] = &[
     Stage { name: "route", run: route },
 ];
 
-/// What the sender's own stages make of a SEND.
+/// Runs [`USER_SEND_CHAIN`] and returns the first result other than `Continue`.
 pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) -> StageResult {
     let mut sender = SenderContext { ctx, send_ban };
     for stage in USER_SEND_CHAIN {
@@ -51,7 +57,7 @@ pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) ->
     StageResult::Reject(ReasonCode::SYSTEM_ERROR)
 }
 
-/// Canonical channel, sizes and types (4.4.1).
+/// Checks the field sizes and the channel type, and sets the canonical channel key (semantics 4.4.1).
 fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     if event.payload.len() > limits::PAYLOAD_MAX || event.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
@@ -61,7 +67,7 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     }
     match channel::stored_key(&event.from_uid, &event.channel_id, event.channel_type) {
         Ok(mut key) => {
-            // A command has a log of its own, so that it disturbs no chat seq (4.3).
+            // Commands go to a separate log so that they do not consume chat sequence numbers (semantics 4.3).
             let is_command = event.flags.sync_once();
             let is_command = sender.ctx.mutate(Mutant::CommandInChatLog, is_command, false);
             if is_command {
@@ -74,7 +80,7 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     }
 }
 
-/// A visitor only writes to where visitors are served (3.2.4).
+/// Rejects a SEND from a visitor unless the channel is open to that visitor (semantics 3.2.4).
 fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     let is_open = |key: &ChannelKey| kind::is_open_to_visitor(key, &event.from_uid);
     if kind::is_visitor(&event.from_uid) && !event.channel.as_ref().is_some_and(is_open) {
@@ -83,12 +89,12 @@ fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     StageResult::Continue
 }
 
-/// A user who may receive and not send (4.4.3).
+/// Rejects a SEND from a user with a send ban. Such a user can still receive messages (semantics 4.4.3).
 fn check_send_ban(sender: &mut SenderContext<'_>, _: &mut SendEvent) -> StageResult {
     if sender.send_ban { StageResult::Reject(ReasonCode::SEND_BAN) } else { StageResult::Continue }
 }
 
-/// Hands the event to the authority of its channel.
+/// Selects the channel authority as the destination, or waits if it is a local shard and there is no credit for it.
 fn route(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     let ctx = &sender.ctx;
     let Some(channel) = &event.channel else {

@@ -1,12 +1,13 @@
-//! Session keys of one connection: the key exchange of CONNECT, opening SEND payloads, sealing RECV payloads
-//! (wire wire-protocol 7).
+//! Payload encryption for client connections: the key exchange during CONNECT, decryption of SEND payloads, and
+//! encryption of RECV payloads (wire-protocol 7).
 //!
-//! `E(x) = base64(AES-128-CBC(PKCS7(x)))`, and a MsgKey is the lower-case hex MD5 of the text `E(sign)`. The sign covers
-//! the whole payload as it is on the wire, so [`Signer`] streams it: a message costs two passes of AES-CBC over its
-//! text, one of MD5, and no intermediate buffer but one group of 48 bytes.
+//! Encryption is `E(x) = base64(AES-128-CBC(PKCS7(x)))`. A frame's `MsgKey` is the lowercase hex MD5 of `E(sign)`,
+//! where `sign` is the concatenation of some header fields and the whole encrypted payload. `Signer` computes it
+//! incrementally, so a message costs two AES-CBC passes, one MD5 pass, and a 48-byte intermediate buffer.
 //!
-//! Only 32 bytes are kept per connection. The AES round keys are expanded for each message: that takes tens of
-//! nanoseconds, while an expanded key of the `aes` crate, sized for its portable code, takes 704 bytes.
+//! Each connection stores only 32 bytes of key material, and the AES round keys are expanded for every message.
+//! Expansion takes tens of nanoseconds, while an expanded key of the `aes` crate takes 704 bytes because it is sized
+//! for the portable implementation.
 
 use super::base64::{GROUP_BYTES, GROUP_CHARS, encode, encode_last, text_len};
 use aes::cipher::inout::InOutBuf;
@@ -22,14 +23,14 @@ use wukong_proto::{Recv, Send, Setting, Text};
 use x25519_dalek::{PublicKey, StaticSecret};
 
 const BLOCK_BYTES: usize = 16;
-/// Length of a MsgKey.
+/// Length of a `MsgKey` in hex characters.
 const MSG_KEY_LEN: usize = 32;
 
 type Block = aes::Block;
 type Encryptor<'k> = cbc::Encryptor<&'k Aes128Enc>;
 type Decryptor<'k> = cbc::Decryptor<&'k Aes128Dec>;
 
-/// The secrets of one connection: an AES-128 key and an IV, both ASCII text. They never change while it lives.
+/// The AES-128 key and IV of one connection. Both are ASCII text and stay the same for the lifetime of the connection.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SessionKeys {
     key: [u8; 16],
@@ -37,13 +38,14 @@ pub struct SessionKeys {
 }
 
 impl SessionKeys {
-    /// Keys as both sides know them: the key is half an MD5 in hex, the IV is the salt of the CONNACK.
+    /// Creates session keys. `key` is the first half of the hex MD5 of the base64-encoded shared secret. `salt` is the
+    /// salt of the CONNACK and serves as the IV.
     #[must_use]
     pub const fn new(key: [u8; 16], salt: [u8; 16]) -> Self {
         Self { key, iv: salt }
     }
 
-    /// The salt to write in the CONNACK.
+    /// Returns the salt to send in the CONNACK.
     #[must_use]
     pub fn salt(&self) -> Text {
         ascii_text(Bytes::copy_from_slice(&self.iv))
@@ -60,25 +62,26 @@ impl fmt::Debug for SessionKeys {
     }
 }
 
-/// Why a client key is refused.
+/// The reason why the client key of a CONNECT is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyError {
-    /// There is none: CONNACK reason 21.
+    /// The key is missing. The CONNACK has reason code 21.
     Empty,
-    /// Not padded base64 of 32 bytes, or a point that leaves no secret: CONNACK reason 2.
+    /// The key is not the padded base64 of 32 bytes, or it is a low-order point, which yields an all-zero shared
+    /// secret. The CONNACK has reason code 2.
     Invalid,
 }
 
-/// Why an encrypted SEND is refused; any of them is SENDACK reason 9.
+/// The reason why an encrypted SEND is rejected. The SENDACK has reason code 9 in every case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecryptError {
-    /// The MsgKey is not that of the frame.
+    /// The `MsgKey` does not match the contents of the frame.
     MsgKey,
-    /// The payload is not padded base64.
+    /// The payload is not valid padded base64.
     Encoding,
-    /// The ciphertext is empty or not made of whole blocks.
+    /// The ciphertext is empty, or its length is not a multiple of the AES block size.
     Length,
-    /// The PKCS7 padding is wrong.
+    /// The PKCS7 padding is invalid.
     Padding,
 }
 
@@ -86,7 +89,7 @@ impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Empty => "the client key is empty",
-            Self::Invalid => "the client key is not a usable X25519 public key in base64",
+            Self::Invalid => "the client key is not a valid base64-encoded X25519 public key",
         })
     }
 }
@@ -95,9 +98,9 @@ impl fmt::Display for DecryptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::MsgKey => "the message key does not match the frame",
-            Self::Encoding => "the payload is not base64",
-            Self::Length => "the encrypted payload is not made of whole blocks",
-            Self::Padding => "the padding of the decrypted payload is wrong",
+            Self::Encoding => "the payload is not valid base64",
+            Self::Length => "the length of the encrypted payload is not a positive multiple of 16 bytes",
+            Self::Padding => "the decrypted payload has invalid PKCS7 padding",
         })
     }
 }
@@ -105,10 +108,10 @@ impl fmt::Display for DecryptError {
 impl core::error::Error for KeyError {}
 impl core::error::Error for DecryptError {}
 
-/// Buffers reused from message to message, one set per shard. Holds no state between calls.
+/// Scratch buffers that one shard reuses for all messages. They hold no state between calls.
 ///
-/// What [`encrypt_recv`] returns are slices of the buffer: it is taken back once the frame sealed before is dropped (the
-/// usual case: encoded at once), otherwise left to that frame and replaced.
+/// [`encrypt_recv`] stores slices of a buffer in the frame. The buffer is reused if the previous frame has been
+/// dropped, which is the usual case because frames are encoded immediately. Otherwise a new buffer is allocated.
 #[derive(Clone, Default)]
 pub struct CryptoBuffers {
     decrypted: Vec<u8>,
@@ -117,11 +120,14 @@ pub struct CryptoBuffers {
 
 impl fmt::Debug for CryptoBuffers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Scratch(..)")
+        f.write_str("CryptoBuffers(..)")
     }
 }
 
-/// Reads the ClientKey of a CONNECT.
+/// Parses the `ClientKey` of a CONNECT, which is an X25519 public key in base64.
+///
+/// # Errors
+/// Returns a [`KeyError`] if `text` is empty or is not the padded base64 of 32 bytes.
 pub fn parse_client_key(text: &str) -> Result<[u8; 32], KeyError> {
     if text.is_empty() {
         return Err(KeyError::Empty);
@@ -134,8 +140,12 @@ pub fn parse_client_key(text: &str) -> Result<[u8; 32], KeyError> {
     }
 }
 
-/// Derives the keys of a connection, and the ServerKey to answer with. `server_secret` is random and fresh for every
-/// CONNECT; `salt` comes from [`salt`].
+/// Performs the X25519 key exchange. Returns the session keys and the `ServerKey` for the CONNACK.
+///
+/// `server_secret` must be new random bytes for every CONNECT. `salt` comes from [`make_salt`].
+///
+/// # Errors
+/// Returns [`KeyError::Invalid`] if `client_public` is a low-order point.
 pub fn exchange_keys(
     client_public: [u8; 32],
     server_secret: [u8; 32],
@@ -151,8 +161,9 @@ pub fn exchange_keys(
     Ok((SessionKeys::new(core::array::from_fn(|at| digest[at]), salt), server_key))
 }
 
-/// Turns 16 random bytes into 16 characters of `[0-9A-Za-z]`: the low digits of the number in base 62, each text
-/// as likely as any other within one part in 2^32.
+/// Converts 16 random bytes into a salt of 16 characters from `[0-9A-Za-z]`.
+///
+/// The characters are the lowest base-62 digits of the random number. The result is uniform to within one part in 2^32.
 #[must_use]
 pub fn make_salt(random: [u8; 16]) -> [u8; 16] {
     const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -164,16 +175,19 @@ pub fn make_salt(random: [u8; 16]) -> [u8; 16] {
     })
 }
 
-/// Length of the payload on the wire for a plaintext of `len` bytes.
+/// Returns the length in bytes of the encrypted, base64-encoded payload for a plaintext of `len` bytes.
 #[must_use]
 pub const fn encrypted_len(len: usize) -> usize {
     text_len(len / BLOCK_BYTES * BLOCK_BYTES + BLOCK_BYTES)
 }
 
-/// Verifies a SEND of a connection with keys and returns its plaintext, in an allocation of its own.
+/// Verifies the `MsgKey` of a SEND and returns the decrypted payload in a new allocation.
 ///
-/// A SEND with the bit [`Setting::NO_ENCRYPT`] and without a MsgKey is plaintext already: its payload is returned as it
-/// is, sharing the received buffer. (With a MsgKey the bit changes nothing.)
+/// A SEND that has [`Setting::NO_ENCRYPT`] and no `MsgKey` is already plaintext. Its payload is returned unchanged and
+/// shares the receive buffer. If a `MsgKey` is present, the flag is ignored.
+///
+/// # Errors
+/// Returns a [`DecryptError`] if the `MsgKey` does not match or the payload is malformed.
 pub fn decrypt_send(keys: &SessionKeys, send: &Send, buffers: &mut CryptoBuffers) -> Result<Bytes, DecryptError> {
     if send.setting.no_encrypt() && send.msg_key.is_empty() {
         return Ok(send.payload.clone());
@@ -205,8 +219,10 @@ pub fn decrypt_send(keys: &SessionKeys, send: &Send, buffers: &mut CryptoBuffers
     Ok(Bytes::copy_from_slice(&ciphertext[..len - padding]))
 }
 
-/// Encrypts and signs a RECV for one connection: `recv` holds the plaintext and every other field as it will be written
-/// for this recipient; its payload and MsgKey are set. Clears [`Setting::NO_ENCRYPT`].
+/// Encrypts and signs a RECV for one connection.
+///
+/// `recv` must contain the plaintext payload and the final values of all other fields for this recipient. The function
+/// replaces the payload, sets the `MsgKey`, and clears [`Setting::NO_ENCRYPT`].
 pub fn encrypt_recv(keys: &SessionKeys, recv: &mut Recv, buffers: &mut CryptoBuffers) {
     let out = &mut buffers.encrypted;
     out.reserve(encrypted_len(recv.payload.len()) + MSG_KEY_LEN);
@@ -218,8 +234,10 @@ pub fn encrypt_recv(keys: &SessionKeys, recv: &mut Recv, buffers: &mut CryptoBuf
     recv.setting = recv.setting.without(Setting::NO_ENCRYPT);
 }
 
-/// As [`encrypt_recv`], for a caller that lays out the frame itself: appends the payload to `out` and returns the MsgKey.
-/// Of `recv` only the signed fields are read, not its payload.
+/// Encrypts `plaintext`, appends the result to `out`, and returns the `MsgKey`.
+///
+/// This is the variant of [`encrypt_recv`] for callers that encode the frame themselves. It reads only the signed
+/// header fields of `recv` and ignores `recv.payload`.
 pub fn encrypt_into(keys: &SessionKeys, recv: &Recv, plaintext: &[u8], out: &mut BytesMut) -> [u8; 32] {
     let cipher = keys.cipher();
     let mut signer = Signer::new(&cipher, &keys.iv);
@@ -242,10 +260,11 @@ pub fn encrypt_into(keys: &SessionKeys, recv: &Recv, plaintext: &[u8], out: &mut
     signer.finish()
 }
 
-/// `E`, written piece by piece: takes bytes, gives text in whole groups.
+/// Computes `base64(AES-128-CBC(PKCS7(x)))` incrementally and passes the output to a sink, one group at a time.
 struct StreamEncryptor<'k> {
     cbc: Encryptor<'k>,
     group: [u8; GROUP_BYTES],
+    /// Number of plaintext bytes buffered in `group`.
     filled: usize,
 }
 
@@ -266,7 +285,8 @@ impl<'k> StreamEncryptor<'k> {
         self.filled += bytes.len();
     }
 
-    /// Pads and gives the rest. There is always room for the padding: a full group is flushed as it fills.
+    /// Pads, encrypts and emits the remaining bytes. The padding always fits, because `write` flushes a group as soon
+    /// as it is full.
     fn finish(mut self, mut sink: impl FnMut(&[u8])) {
         let padding = BLOCK_BYTES - self.filled % BLOCK_BYTES;
         let end = self.filled + padding;
@@ -284,7 +304,7 @@ impl<'k> StreamEncryptor<'k> {
     }
 }
 
-/// The MsgKey of a sign, written piece by piece.
+/// Computes a `MsgKey` incrementally from the signed fields of a frame.
 struct Signer<'k> {
     encryptor: StreamEncryptor<'k>,
     md5: Md5,
@@ -317,7 +337,8 @@ impl<'k> Signer<'k> {
     }
 }
 
-/// Decodes base64 to the start of `out`, passing over CR and LF, and tells how many bytes. `out` only ever grows.
+/// Decodes base64 into the start of `out`, ignoring CR and LF. Returns the number of bytes, or `None` if `text` is
+/// invalid. `out` grows as needed and never shrinks.
 fn decode_base64(text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     let capacity = base64::decoded_len_estimate(text.len());
     if out.len() < capacity {
@@ -330,10 +351,10 @@ fn decode_base64(text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     })
 }
 
-/// Bytes as cipher blocks to work on in place; their number is a multiple of the block size.
+/// Views `bytes` as cipher blocks for in-place processing. The length must be a multiple of the block size.
 fn as_blocks(bytes: &mut [u8]) -> InOutBuf<'_, '_, Block> {
     let (blocks, rest) = InOutBuf::from(bytes).into_chunks();
-    debug_assert!(rest.is_empty(), "whole blocks only");
+    debug_assert!(rest.is_empty(), "length must be a multiple of the AES block size");
     blocks
 }
 
@@ -342,7 +363,7 @@ fn hex(digest: [u8; 16]) -> [u8; MSG_KEY_LEN] {
     core::array::from_fn(|at| DIGITS[usize::from(digest[at / 2] >> (4 * (1 - at % 2)) & 15)])
 }
 
-/// Equality in a time that does not depend on where they differ.
+/// Compares two byte strings in a time that does not depend on the position of the first difference.
 fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
     left.len() == right.len() && left.iter().zip(right).fold(0, |diff, (l, r)| diff | (l ^ r)) == 0
 }

@@ -1,4 +1,5 @@
-//! RECV: the view of one recipient, encrypted and encoded for its connection (semantics 5.6).
+//! Message delivery on the owner shard: builds the RECV frame for one recipient, encrypts it, and writes it to the
+//! connection (semantics 5.6).
 
 use super::lagging::DeliveryDecision;
 use super::{ConnState, Conns, crypto};
@@ -13,12 +14,16 @@ use alloc::sync::Arc;
 use wukong_proto::{Flags, Recv, Text};
 
 impl Conns {
-    /// A message was pushed to a connection of this shard.
+    /// Delivers a pushed message or event to a connection of this shard. If the connection is lagging, a stored message
+    /// is delivered later.
     pub fn deliver(&mut self, ctx: &mut Ctx, conn: ConnRef, delivery: &Arc<Delivery>) {
         self.deliver_or_withhold(ctx, conn.id, delivery, false);
     }
 
-    /// Writes a message and keeps it for retry, or notes it for later. `missed`: it was noted before, and now is its turn.
+    /// Writes a message and tracks it for retry, or withholds it if the connection is lagging.
+    ///
+    /// `is_catch_up` is `true` for a message that was withheld earlier and has now been read from the log. Such a
+    /// message is not withheld for lagging again.
     pub(super) fn deliver_or_withhold(
         &mut self,
         ctx: &mut Ctx,
@@ -37,12 +42,13 @@ impl Conns {
                 if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
             return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));
         }
+        // A message that is redelivered from the log has no origin. Do not echo it to the connection that sent it.
         let may_be_origin =
             delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
         if may_be_origin && self.origins.contains(delivery.record.message_id, id) {
             return;
         }
-        // It was written, and will be repeated (semantics 5.7.5).
+        // The message was already written to this connection, and the retry timer will resend it (semantics 5.7.5).
         if delivery.redelivered && conn.unacked.position(delivery.record.message_id).is_some() {
             return;
         }
@@ -58,7 +64,7 @@ impl Conns {
                     conn.timeline_step(id, StepKind::Withheld(WithholdReason::Lagging))
                 });
             }
-            // Without DISCONNECT: SDKs take any for a kick, and stay away.
+            // Close without a DISCONNECT frame. SDKs treat any DISCONNECT as a kick and do not reconnect.
             DeliveryDecision::Close => return self.close(ctx, id, CloseReason::Lagging),
         }
         if let Some(event) = &delivery.event {
@@ -70,6 +76,7 @@ impl Conns {
         self.write_recv(ctx, id, delivery, delivery.redelivered);
     }
 
+    /// Builds, encrypts and queues a RECV. `dup` sets the DUP flag, which marks a retry or a redelivery.
     pub(super) fn write_recv(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Delivery, dup: bool) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let mut recv = build_recv(delivery, &conn.uid, conn.version, dup);
@@ -91,7 +98,7 @@ impl Conns {
     }
 }
 
-/// What `uid` sees of a message (wire-protocol 8.4).
+/// Builds the plaintext RECV for the recipient `uid` (wire-protocol 8.4).
 fn build_recv(delivery: &Delivery, uid: &Text, version: u8, dup: bool) -> Recv {
     let record = &delivery.record;
     let is_sender = record.from_uid == *uid;
@@ -106,7 +113,7 @@ fn build_recv(delivery: &Delivery, uid: &Text, version: u8, dup: bool) -> Recv {
     } else if is_sender || delivery.channel.kind == channel_type::AGENT {
         peer(base_id(&delivery.channel.id), uid).map_or_else(Text::default, Text::from)
     } else {
-        // The peer of a recipient is the sender, the system uid included (INV-20).
+        // The recipient sees the sender as the channel ID, even if the sender is the system uid (INV-20).
         record.from_uid.clone()
     };
     Recv {

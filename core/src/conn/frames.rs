@@ -1,4 +1,5 @@
-//! Inbound bytes: frames, CONNECT, SEND (decrypted at the owner), RECVACK, PING (wire-protocol 8).
+//! Inbound data of a client connection: detects the protocol, decodes frames, and handles CONNECT, SEND, RECVACK and
+//! PING (wire-protocol 8). SEND payloads are decrypted here, on the owner shard.
 
 use super::send::CachedSendBan;
 use super::wire::{ConnDecoder, DecodeResult};
@@ -21,12 +22,12 @@ use wukong_proto::{Connect, Detection, ForeignProtocol, Frame, Protocol, ReasonC
 /// Whether the next frame may be handled now.
 enum FrameFlow {
     Continue,
-    /// Something must happen first: the connection is run again when it has.
+    /// Stop decoding. The connection is scheduled again when it is unblocked.
     Wait,
 }
 
 impl Conns {
-    /// Bytes arrived.
+    /// Handles bytes read from a connection's socket. Empty `bytes` only reset the idle timeout.
     pub fn on_received(&mut self, ctx: &mut Ctx, id: ConnId, bytes: Bytes) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -34,8 +35,8 @@ impl Conns {
         if conn.state == ConnState::Closing || conn.is_refused() {
             return;
         }
-        // Nothing arrived for the protocol, but something did for what carries it (a WebSocket ping, a part of a message):
-        // the client is there (semantics 3.1.1).
+        // Empty input means that only the transport received data, such as a WebSocket ping or a partial message. That
+        // still shows that the client is alive (semantics 3.1.1).
         conn.last_active = ctx.now.mono;
         if bytes.is_empty() {
             return;
@@ -43,7 +44,7 @@ impl Conns {
         conn.traffic.in_packet_bytes += bytes.len() as u64;
         if !conn.protocol_detected {
             match detect(&bytes) {
-                // TLS begins like a CONNECT that is too short.
+                // The first bytes of a TLS handshake look like a CONNECT that is too short.
                 Detection::Detected(Protocol::Binary, _) if ForeignProtocol::guess(&bytes) != ForeignProtocol::Tls => {
                     conn.protocol_detected = true
                 }
@@ -51,7 +52,7 @@ impl Conns {
                     conn.protocol_detected = true;
                     conn.decoder = ConnDecoder::json(conn.transport);
                 }
-                // White space only: what comes next tells.
+                // Only whitespace so far. The next bytes determine the protocol.
                 Detection::NeedMore => return,
                 Detection::Detected(Protocol::Binary, _) | Detection::Violation => {
                     ctx.observe(Observation::InvalidHandshake {
@@ -75,21 +76,25 @@ impl Conns {
         }
     }
 
-    /// Bytes that the connection takes at once. 0: it must wait for something else first, so its socket should not be read.
+    /// Returns the maximum number of bytes that the runtime should read from the connection's socket at once. 0 means
+    /// that the socket should not be read now.
     #[must_use]
     pub fn read_capacity(&self, id: ConnId) -> usize {
         match self.map.get(&id) {
-            // What a refused one sends is thrown away, so that its end is noticed.
+            // Input from a refused connection is read and discarded, so that the runtime notices when the client closes
+            // it.
             Some(conn) if conn.state == ConnState::AwaitConnect || conn.is_refused() => {
                 limits::UNAUTHENTICATED_BYTES_MAX
             }
-            // Nor should it while frames wait here: who sends faster than they are decoded waits, and is not cut off.
+            // Also stop reading while complete frames are buffered. A client that sends faster than the server decodes
+            // then gets backpressure and is not disconnected.
             Some(conn) if conn.is_blocked() || !conn.fully_decoded => 0,
             _ => usize::MAX,
         }
     }
 
-    /// Handles buffered frames until none is whole, or the connection must wait.
+    /// Handles buffered frames until no complete frame is left or the connection is blocked. After a full batch,
+    /// reschedules the connection so that other work can run.
     pub fn run(&mut self, ctx: &mut Ctx, id: ConnId) {
         for frames_handled in 0.. {
             if ctx.mutant(Mutant::BufferedFramesNotDecoded) && frames_handled == ctx.config.page_sizes.drain {
@@ -130,7 +135,7 @@ impl Conns {
                 DecodeResult::TooLong => {
                     ctx.observe(Observation::InvalidHandshake {
                         conn: id,
-                        description: "a connect longer than a login may be",
+                        description: "CONNECT exceeds the size limit for unauthenticated connections",
                     });
                     ctx.counters.logins_too_large += 1;
                     return self.close(ctx, id, CloseReason::Violation);
@@ -141,7 +146,7 @@ impl Conns {
                     if conn.state == ConnState::AwaitConnect {
                         ctx.observe(Observation::InvalidHandshake {
                             conn: id,
-                            description: "a CONNECT that cannot be read",
+                            description: "malformed CONNECT",
                         });
                     }
                     ctx.counters.violations += 1;
@@ -163,7 +168,7 @@ impl Conns {
             (_, Frame::Send(send)) if !send.before_connack => return self.on_send(ctx, id, send, request_id),
             (_, Frame::RecvAck(ack)) => {
                 ctx.counters.recvacks += 1;
-                // NoPersist messages are not tracked (wire-protocol 8.5).
+                // RECVs with the `no_persist` flag are not tracked for retry (wire-protocol 8.5).
                 if !ack.flags.no_persist() {
                     self.on_recv_ack(ctx, id, ack.message_id);
                 }
@@ -174,22 +179,23 @@ impl Conns {
                 self.on_ping(ctx, id);
             }
             (_, Frame::Disconnect(_)) => self.close(ctx, id, CloseReason::PeerDisconnect),
-            // Some clients send an EVENT after each CONNACK, and a SEND before they have read it.
+            // Some clients send an EVENT after each CONNACK, or a SEND before they have read the CONNACK.
             (_, Frame::Pong | Frame::Sub(_) | Frame::Event(_) | Frame::Send(_)) => ctx.counters.frames_ignored += 1,
             (_, _) => self.on_unexpected_frame(ctx, id, &request_id),
         }
         FrameFlow::Continue
     }
 
+    /// Validates a CONNECT and forwards it to the user authority.
     fn on_connect(&mut self, ctx: &mut Ctx, id: ConnId, connect: Connect, request_id: Text) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
-        // It is there as long as a CONNECT is awaited.
+        // The handshake is always present in the `AwaitConnect` state.
         let Some(handshake) = conn.handshake.as_mut() else { return };
         handshake.client_version = conn.decoder.on_connect(connect.version, request_id);
         conn.version = handshake.client_version.min(wukong_proto::MAX_VERSION);
-        // Kept for the life of the connection: own memory, so that the receive buffer can go.
+        // The uid lives as long as the connection. Copy it so that it does not keep the receive buffer alive.
         let uid = connect.uid.detached();
         let invalid_uid = check_uid(&uid).is_err();
         conn.uid = uid.clone();
@@ -220,9 +226,10 @@ impl Conns {
         self.start_login(ctx, Box::new(event));
     }
 
+    /// Assigns a message ID to a SEND and processes it. If no ID is available, blocks the connection until one is.
     fn on_send(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) -> FrameFlow {
         let Some(message_id) = self.ids.next_id(ctx) else {
-            // Nothing else of this connection is decoded meanwhile.
+            // No further frames of this connection are decoded while the SEND waits for an ID.
             if let Some(conn) = self.map.get_mut(&id) {
                 if conn.id_wait_timed_out {
                     conn.usage.add(ctx, id, &conn.uid, send.payload.len());
@@ -232,7 +239,7 @@ impl Conns {
                 }
                 conn.waits_for_id = true;
                 conn.blocked_send = Some(Box::new((send, request_id)));
-                // The timeout began when the SEND was decoded, which may be before an earlier wait.
+                // The timeout runs from when the SEND was decoded. Keep the earlier deadline if it has waited before.
                 conn.blocked_send_deadline = conn.blocked_send_deadline.min(ctx.now.mono + ctx.config.timeouts.send);
                 let deadline = conn.blocked_send_deadline;
                 self.arm_if_earlier(ctx, id, deadline);
@@ -244,7 +251,7 @@ impl Conns {
         FrameFlow::Continue
     }
 
-    /// A block of ids is durable: SENDs that waited for one go first.
+    /// Handles a new block of message IDs becoming durable, and resumes the connections that were waiting for an ID.
     pub fn on_id_block_reserved(&mut self, ctx: &mut Ctx) {
         self.ids.on_reserved();
         if ctx.mutant(Mutant::OnlyOneIdWaiterWoken) {
@@ -258,6 +265,7 @@ impl Conns {
         }
     }
 
+    /// Records the pending ack of a SEND, decrypts the payload, and passes the SEND to the chain.
     fn process_send(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64, mut send: Send, request_id: Text) {
         ctx.counters.sends += 1;
         let Some(conn) = self.map.get_mut(&id) else {
@@ -274,7 +282,7 @@ impl Conns {
             _ => Text::default(),
         };
         if conn.decoder.is_json() && send.client_msg_no.is_empty() {
-            // A JSON-RPC message always has a number, if need be one of the server's (wire-protocol 9.2).
+            // A JSON-RPC message always has a `client_msg_no`. It defaults to the message ID (wire-protocol 9.2).
             send.client_msg_no = Text::from(message_id.to_string());
         }
         ctx.record_step(|| conn.sent_timeline_step(id, message_id, &send));
@@ -299,8 +307,9 @@ impl Conns {
         let payload = match decrypted {
             Ok(payload) => payload,
             Err(_) if conn.before_connack => {
-                // Sent before this session's keys existed: clients repeat it once they have them (wire-protocol 15.4),
-                // and a refusal now would be taken for the answer to the repetition.
+                // The client sent this before it had the session keys, and resends it once it has them (wire-protocol
+                // 15.4). Drop it silently, because the client would mistake a rejection for the response to the resent
+                // SEND.
                 conn.pending_ack_bytes -= send.payload.len();
                 conn.pending_ack_count -= 1;
                 conn.pending_acks.pop_back();
@@ -308,7 +317,7 @@ impl Conns {
                 return;
             }
             Err(_) => {
-                // It was work, although nothing came of it.
+                // A SEND that cannot be decrypted still costs CPU, so it counts toward the rate limit.
                 conn.usage.add(ctx, id, &conn.uid, send.payload.len());
                 self.renew_pause(ctx, id);
                 return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::PAYLOAD_DECODE_ERROR);

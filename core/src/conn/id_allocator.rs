@@ -1,8 +1,11 @@
-//! Message ids: 41 bits of ms since 2010-11-04 by steady time (`time.rs`), 10 bits node, 4 bits shard, 8 bits counter (decisions D14).
+//! Allocation of message IDs (decisions D14).
 //!
-//! Ids come from a block whose end is durable before any of it is used, so that no restart and no clock that
-//! jumps back can repeat one (INV-11). While the next block is on its way to the disk, the rest of the current
-//! one is used, even when its time has passed.
+//! An ID consists of 41 bits of milliseconds since 2010-11-04 (from `SteadyClock`), 10 bits of node ID, 4 bits of shard
+//! ID, and an 8-bit counter.
+//!
+//! IDs are allocated from blocks. The end of a block is made durable before the block is used, so neither a restart nor
+//! a clock that jumps back can cause a duplicate ID (INV-11). While the next block is being persisted, the rest of the
+//! current block is used, even if its time range has passed.
 
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::error::StoreFault;
@@ -17,34 +20,36 @@ use crate::time::SteadyClock;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Ids of one millisecond and shard.
+/// Number of IDs per millisecond and shard.
 const IDS_PER_MS: u64 = 256;
-/// A new block is fetched when less than this is left of the current one.
+/// The next block is reserved when fewer than this many milliseconds of the current block remain.
 const RESERVE_AHEAD_MS: u64 = limits::ID_BLOCK_MS / 2;
 
+/// A durably reserved range of IDs, in units of `Unix milliseconds * IDS_PER_MS + counter`.
 #[derive(Clone, Copy, Debug)]
 struct IdBlock {
-    /// Next unused unit: ms × 256 + counter.
+    /// The next unused unit.
     next: u64,
-    /// First unit after the block.
+    /// The first unit after the block.
     end: u64,
 }
 
-/// See the module.
+/// Allocates unique, roughly time-ordered message IDs for one shard.
 #[derive(Clone, Debug)]
 pub struct MessageIdAllocator {
     current: Option<IdBlock>,
     next_block: Option<IdBlock>,
-    /// A block on its way to the disk: [from, to) ms.
+    /// The block that is being persisted, as a half-open range of Unix milliseconds.
     reserving: Option<(u64, u64)>,
-    /// End of everything ever reserved, in ms.
+    /// The end of the last reserved block, in Unix milliseconds.
     reserved_end_ms: u64,
-    /// Someone found no id since the last reservation started.
+    /// `true` if a sync has been requested for the reservation in flight.
     sync_requested: bool,
 }
 
 impl MessageIdAllocator {
-    /// Reads how far ids were reserved before, here and at other shards, and whether another shard has begun steady time.
+    /// Creates the allocator and starts loading the previous reservations of all shards, and the steady clock row that
+    /// another shard may already have written.
     pub fn boot(ctx: &mut Ctx) -> Self {
         let get = |key| Query::Get { family: Family::Raft, key };
         let blocks = Query::Range {
@@ -60,10 +65,13 @@ impl MessageIdAllocator {
         Self { current: None, next_block: None, reserving: None, reserved_end_ms: 0, sync_requested: true }
     }
 
-    /// The row was read; `None` = the store could not. When it is damaged, the ids of what is stored say as much.
+    /// Handles the result of the load that [`Self::boot`] started, and reserves the first block. `results` is `None` if
+    /// the load failed.
+    ///
+    /// If this shard's reservation row is corrupt, the starting point is derived from the newest stored message IDs.
     ///
     /// # Errors
-    /// The store did not answer: no id may be given.
+    /// Returns the fault if the load failed for a reason other than corruption. No ID may be allocated in that case.
     pub fn on_blocks_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
         let fault = QueryResult::fault(results.as_deref());
         if fault != StoreFault::Corrupt {
@@ -73,7 +81,7 @@ impl MessageIdAllocator {
         let end_ms = QueryResult::decode_row::<Counter>(results.next()).map(|row| row.map_or(0, |c| c.value));
         start_steady_clock(ctx, results.next(), results.next());
         let Ok(end_ms) = end_ms else {
-            // A damaged block holds rows of many: one of them must not keep the whole shard from serving.
+            // A corrupt disk block affects many rows. Losing this one row must not take the whole shard out of service.
             let newest_id_query = |slot| Query::Range {
                 family: Family::Index,
                 from: Bytes::copy_from_slice(&keys::message_id(SlotId(slot), 0)),
@@ -89,10 +97,13 @@ impl MessageIdAllocator {
         Ok(())
     }
 
-    /// The newest id of each slot was read. What is not stored may have had a later one, but not from a later block.
+    /// Recovers from a corrupt reservation row, using the newest message ID of each slot.
+    ///
+    /// A message that was not stored may have had a higher ID, but not one from a later block. Allocation therefore
+    /// resumes two block lengths after the newest stored ID.
     ///
     /// # Errors
-    /// Some of them cannot be read either.
+    /// Returns the fault if the newest ID of any slot cannot be read.
     pub fn on_newest_ids_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Result<(), StoreFault> {
         let fault = QueryResult::fault(results.as_deref());
         let newest_id = |page: QueryResult| {
@@ -105,13 +116,14 @@ impl MessageIdAllocator {
         Ok(())
     }
 
-    /// Ids up to `high`, in ms, may have been given.
+    /// Reserves the first block. IDs with timestamps up to `end_ms` may already be in use.
     fn start(&mut self, ctx: &mut Ctx, end_ms: u64) {
         let end_ms = ctx.mutate(Mutant::IdBlockNotReserved, end_ms, 0);
         self.reserved_end_ms = end_ms;
         self.reserve(ctx, PersistClass::Sync);
     }
 
+    /// Returns `true` once the first block is durable and IDs can be allocated.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
         self.current.is_some()
@@ -128,7 +140,8 @@ impl MessageIdAllocator {
         ctx.persist(PersistWaiter::IdBlock, class);
     }
 
-    /// The reserved block is durable. Its owner runs again whoever waited for an id.
+    /// Makes the reserved block available after it has become durable. The caller must resume everything that is
+    /// waiting for an ID.
     pub fn on_reserved(&mut self) {
         let Some((from, to)) = self.reserving.take() else {
             return;
@@ -143,15 +156,15 @@ impl MessageIdAllocator {
         }
     }
 
-    /// A fresh id, roughly in time order; `None` while no reserved id is left.
+    /// Returns a new ID, or `None` if the reserved IDs are used up. Reserves the next block when needed.
     pub fn next_id(&mut self, ctx: &mut Ctx) -> Option<i64> {
         let clock_unit = ctx.steady_ms().max(ID_EPOCH_MS) * IDS_PER_MS;
-        // Move on once the clock has left the current block, or it is used up.
+        // Switch to the next block once the current one is used up or the clock has passed its end.
         if self.next_block.is_some() && self.current.is_some_and(|b| b.next >= b.end || clock_unit >= b.end) {
             self.current = self.next_block.take();
         }
         let id = self.current.as_mut().and_then(|b| {
-            // Within the block follow the clock; past its end use up what is left.
+            // Follow the clock while it is inside the block. After that, use up the remaining IDs.
             let unit = if clock_unit < b.end { b.next.max(clock_unit) } else { b.next };
             (unit < b.end).then(|| {
                 b.next = unit + 1;
@@ -162,12 +175,13 @@ impl MessageIdAllocator {
         if self.reserving.is_none() && self.next_block.is_none() {
             let expires_soon = self.current.is_none_or(|b| clock_unit + RESERVE_AHEAD_MS * IDS_PER_MS >= b.end);
             if expires_soon || remaining < RESERVE_AHEAD_MS * IDS_PER_MS / 4 {
-                // Nobody waits for it yet: it rides along with the next sync.
+                // If no caller is waiting yet, the write does not need its own sync and becomes durable with the next
+                // one.
                 let class = if id.is_none() { PersistClass::Sync } else { PersistClass::Lazy };
                 self.reserve(ctx, class);
             }
         } else if id.is_none() && self.reserving.is_some() && !self.sync_requested {
-            // Now somebody waits: ask for a sync of what is already written.
+            // A caller is now waiting for the lazily written reservation, so request a sync.
             self.sync_requested = true;
             let key = keys::id_block(ctx.config.shard);
             let row = Counter { value: self.reserving.map_or(self.reserved_end_ms, |(_, to)| to) };
@@ -182,7 +196,9 @@ impl MessageIdAllocator {
     }
 }
 
-/// Steady time goes on above every id that was given, at whatever shard. The first shard that begins it says so to the others.
+/// Starts the steady clock above the timestamp of every ID that any shard has reserved.
+///
+/// The first shard of this incarnation to get here stores the clock, and the other shards reuse it.
 fn start_steady_clock(ctx: &mut Ctx, blocks: Option<QueryResult>, steady_row: Option<QueryResult>) {
     let steady_row = QueryResult::decode_row::<SteadyTimeRow>(steady_row).ok().flatten();
     let incarnation = ctx.incarnation.0;

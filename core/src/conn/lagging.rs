@@ -1,6 +1,9 @@
-//! Connections that read more slowly than messages come (semantics 2.4.4). From when too much waits to be written until half of that is
-//! gone, stored messages are only noted; then they are read from the log, page by page. What is pushed meanwhile in such a channel is
-//! noted behind them. Nobody who reads is closed for what was pushed to them.
+//! Catch-up for connections that read more slowly than messages arrive (semantics 2.4.4).
+//!
+//! A connection is *lagging* from the time its output buffer exceeds a threshold until the buffer drains to half of it.
+//! During that time, stored messages are not written but only recorded as missed. Afterwards they are read back from
+//! the log, page by page. New messages of a channel queue up after its missed ones, which preserves order. This way, a
+//! client that keeps reading is not disconnected by a burst of messages.
 
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
@@ -17,43 +20,45 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// A stored message that a connection was not given.
+/// A stored message that was withheld from a lagging connection.
 #[derive(Clone, Copy, Debug)]
 struct MissedMessage {
     seq: u64,
-    /// The seq may mean another message when the channel was made anew.
+    /// Identifies the message, because `seq` may refer to a different one after the channel is deleted and recreated.
     message_id: i64,
+    /// Payload size.
     bytes: u32,
-    /// As in [`Delivery`].
+    /// A copy of [`Delivery::redelivered`].
     redelivered: bool,
 }
 
-/// What a connection has missed.
+/// The missed messages and the catch-up progress of one connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LagState {
-    /// Since when too much waits to be written to it.
+    /// When the output buffer exceeded the lagging threshold. `None` if it has drained since.
     lagging_since: Option<Instant>,
-    /// In the order in which the messages were pushed.
+    /// The missed messages of each channel, in push order.
     missed: BTreeMap<ChannelKey, VecDeque<MissedMessage>>,
-    /// Whose turn it is to be read; the first one's page is under way, if any is.
+    /// The channels to read, in round-robin order. A read in flight always belongs to the first channel.
     channel_queue: VecDeque<ChannelKey>,
-    /// Messages, of all channels.
+    /// Total number of missed messages in all channels.
     count: usize,
-    /// So many of the first channel's are being read.
+    /// Number of messages in the page that is being read. 0 if no read is in flight.
     page_len: usize,
-    /// Reads in a row that nobody could answer yet, and when the next may begin.
+    /// Number of consecutive failed reads.
     failed_reads: u8,
+    /// The earliest time to retry after a failed read.
     retry_at: Option<Instant>,
 }
 
-/// What becomes of a message.
+/// How to handle a message that is pushed to a connection that is lagging or catching up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryDecision {
-    /// It is written now: nothing of its channel was missed.
+    /// Write the message now.
     Write,
-    /// It is noted, or lost if it was never stored.
+    /// Do not write the message now. A stored message is recorded as missed, and any other message is dropped.
     Withhold,
-    /// The connection has missed too much.
+    /// Close the connection because it has missed too many messages.
     Close,
 }
 
@@ -62,17 +67,18 @@ impl LagState {
         self.page_len > 0
     }
 
-    /// Whether the client counts as one that reads: it has not been behind for long.
+    /// Returns `true` if the client is considered to be still reading: it is not lagging, or has lagged for less than
+    /// `LAGGING_TIMEOUT`.
     pub fn is_reading(&self, now: Instant) -> bool {
         self.lagging_since.is_none_or(|since| now < since + limits::LAGGING_TIMEOUT)
     }
 
-    /// A message was pushed to the connection.
+    /// Decides how to handle a pushed message, and records it as missed if it must be delivered later.
     pub fn on_delivery(&mut self, ctx: &mut Ctx, delivery: &Delivery) -> DeliveryDecision {
         if ctx.mutant(Mutant::LaggingThresholdIgnored) {
             return DeliveryDecision::Write;
         }
-        // The page may be one long message, and there may be no room for two.
+        // The page in flight may be one large message, and the output buffer may not have space for a second one.
         let fits = !self.is_awaiting_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
         let record = &delivery.record;
         let lagging = self.lagging_since.is_some();
@@ -108,7 +114,10 @@ impl LagState {
         DeliveryDecision::Withhold
     }
 
-    /// What to read next: messages of one channel, at most so many, and of so many bytes or one. Channels take turns.
+    /// Selects the next page to read, or returns `None` if no missed message is left.
+    ///
+    /// Channels are served round-robin. A page has at most `count_max` messages and `bytes_max` payload bytes, but
+    /// always at least one message.
     fn next_page(&mut self, count_max: usize, bytes_max: usize) -> Option<(ChannelKey, ReadKind)> {
         let previous = self.channel_queue.pop_front()?;
         if self.missed.get(&previous).is_some_and(|missed| !missed.is_empty()) {
@@ -128,13 +137,14 @@ impl LagState {
         Some((channel.clone(), ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new() }))
     }
 
-    /// Those of the channel whose page is under way.
+    /// Returns the channel that is being read, and its missed messages.
     fn current_channel(&mut self) -> Option<(&ChannelKey, &mut VecDeque<MissedMessage>)> {
         let channel = self.channel_queue.front()?;
         Some((channel, self.missed.get_mut(channel)?))
     }
 
-    /// The page was read. What is not there any more, or expired, is missed for good.
+    /// Removes the current page from the missed messages and returns the deliveries for `records`. Messages that have
+    /// been deleted or have expired are skipped permanently.
     fn complete_page(&mut self, records: Vec<Record>) -> Deliveries {
         let mut records = records.into_iter().peekable();
         let mut deliveries = Deliveries::new();
@@ -153,14 +163,15 @@ impl LagState {
 }
 
 impl Conns {
-    /// Connections that have missed something and will still get it. Looks at all of them.
+    /// Returns the number of connections that are lagging or catching up. Scans all connections.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "a count has no order")]
+    #[expect(clippy::disallowed_methods, reason = "the count does not depend on the iteration order")]
     pub fn catching_up_count(&self) -> usize {
         self.map.values().filter(|conn| conn.lag.is_some()).count()
     }
 
-    /// Too much waits to be written to the connection (`behind`), or no longer.
+    /// Marks a connection as lagging or no longer lagging. In the latter case, starts the catch-up. Closes the
+    /// connection instead if too many connections are lagging already.
     pub(super) fn set_lagging(&mut self, ctx: &mut Ctx, id: ConnId, lagging: bool) {
         if lagging && self.lagging_count >= limits::LAGGING_CONNS_MAX {
             return self.close(ctx, id, CloseReason::SlowReader);
@@ -182,7 +193,8 @@ impl Conns {
         }
     }
 
-    /// Asks for the next page, if the connection has room and the one before is written.
+    /// Requests the next page of missed messages, unless the connection is lagging, a read is in flight, or a retry is
+    /// not due yet. Ends the catch-up when no missed message is left.
     pub(super) fn catch_up(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let now = ctx.now.mono;
@@ -202,7 +214,8 @@ impl Conns {
         ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));
     }
 
-    /// A page of what the connection missed was read.
+    /// Delivers a page of missed messages and requests the next one. A failed read is retried, and the connection is
+    /// closed after too many consecutive failures.
     pub fn on_catch_up_page(&mut self, ctx: &mut Ctx, id: ConnId, response: ReadResponse) {
         let Some(lag) = self.map.get_mut(&id).and_then(|conn| conn.lag.as_mut()) else { return };
         if response.result.is_err() {
@@ -211,7 +224,8 @@ impl Conns {
                 ctx.counters.lagging_unreadable += 1;
                 return self.close(ctx, id, CloseReason::Lagging);
             }
-            // The channel begins to be served, or changes its leader, or the disk has a bad moment.
+            // The failure is probably temporary: the channel is loading, its leader is changing, or the disk had a
+            // transient error.
             let retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
             (lag.page_len, lag.retry_at) = (0, Some(retry_at));
             return self.retries.schedule(ctx, id, retry_at);

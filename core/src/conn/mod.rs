@@ -1,4 +1,8 @@
-//! Connections: one machine per socket, at the shard that accepted it (semantics 3.1).
+//! Client connections (semantics 3.1).
+//!
+//! Each socket has one state machine on the shard that accepted it, which is called its *owner*. This module holds the
+//! connection state and handles opening, login results, output, SENDACKs and closing. The submodules add decoding,
+//! delivery, retries and limits to [`Conns`].
 
 pub mod address;
 mod base64;
@@ -54,106 +58,121 @@ use unauthenticated::UnauthenticatedConns;
 use wire::{ConnDecoder, WireFormat};
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
 
-/// Where a connection is in its life.
+/// The lifecycle state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnState {
+    /// Waiting for the CONNECT frame.
     AwaitConnect,
+    /// Waiting for the user authority's verdict on the CONNECT.
     Authenticating,
-    /// The login was wrong, and the answer is due at the deadline. The user's authority knows nothing of the connection.
+    /// The login failed, and the CONNACK with this reason is delayed until the deadline. The connection is not
+    /// registered at the user authority.
     RefusalDelayed(ReasonCode),
-    /// That was answered, and the connection ends at the deadline.
+    /// The refusal has been sent. The connection is closed at the deadline.
     Refused,
+    /// Logged in.
     Active,
-    /// Kicked: SENDs are still acknowledged, nothing new is pushed, and it closes at the deadline.
+    /// Kicked. SENDs are still acknowledged, but no new messages are delivered. The connection is closed at the
+    /// deadline.
     Draining(CloseReason),
-    /// Close was asked for; only `ConnClosed` is awaited.
+    /// The runtime has been asked to close the socket. Waiting for `Input::ConnClosed`.
     Closing,
 }
 
-/// A SEND that has no SENDACK yet (semantics 3.1.5).
+/// A SEND that is waiting for its SENDACK (semantics 3.1.5).
 #[derive(Clone, Debug)]
 struct PendingAck {
     message_id: i64,
     client_seq: u32,
-    /// Repeated in the answer: the client_msg_no at version 6, the id of a JSON-RPC request.
+    /// The value to echo in the SENDACK: the `client_msg_no` from protocol version 6, or the JSON-RPC request ID.
     echo: Text,
     flags: Flags,
     deadline: Instant,
+    /// Payload size as received.
     bytes: u32,
+    /// `true` if the SENDACK has been written. The entry is removed when it reaches the front of the queue.
     acked: bool,
 }
 
-/// What only the login needs.
+/// State that is only needed until the login completes.
 #[derive(Clone, Debug, Default)]
 struct Handshake {
-    /// Protocol version of the client as announced.
+    /// The protocol version that the client announced.
     client_version: u8,
+    /// The client's X25519 public key. `None` for JSON-RPC, which is not encrypted.
     client_key: Option<[u8; 32]>,
     client_timestamp: i64,
-    /// Where it counts as one that has not logged in.
+    /// The address under which `AddressLimiter` counts this connection. `None` if it is not counted.
     network: Option<Network>,
 }
 
-/// Fields lie in memory as they stand here: what every frame touches first, so that it is few cache lines.
+/// The state of one client connection.
+///
+/// `repr(C)` preserves the field order. The fields that every frame touches come first, so that they share few cache
+/// lines.
 #[repr(C)]
 #[derive(Clone, Debug)]
 struct Conn {
     state: ConnState,
-    /// The protocol was recognised from the first byte.
+    /// `true` once the protocol has been detected from the first byte.
     protocol_detected: bool,
     transport: Transport,
-    /// Protocol version as negotiated.
+    /// The negotiated protocol version.
     version: u8,
-    /// A decoded SEND waits for a message id, in `pending`.
+    /// `true` while the SEND in `blocked_send` waits for a message ID.
     waits_for_id: bool,
-    /// It waited in vain: until there are ids, SENDs are refused at once.
+    /// `true` if the wait for a message ID timed out. Further SENDs are rejected immediately until IDs are available.
     id_wait_timed_out: bool,
-    /// Of what arrived every whole frame was taken.
+    /// `true` if the decoder holds no complete frame.
     fully_decoded: bool,
-    /// What is being decoded arrived before CONNACK was written.
+    /// `true` while decoding bytes that arrived before the CONNACK was written.
     before_connack: bool,
-    /// A SEND waits for the credit of a near shard.
+    /// `true` while a SEND waits for credit for a local shard.
     waits_for_credit: bool,
     device_flag: u8,
-    /// 0 slave, 1 master.
+    /// Device level: 0 is slave, 1 is master.
     level: u8,
-    /// Too much waits to be written.
+    /// `true` from when the output buffer exceeds the lagging threshold until it drains to half of it.
     lagging: bool,
     send_ban: CachedSendBan,
     usage: UnreportedUsage,
+    /// Number of entries in `pending_acks` that are not acked yet.
     pending_ack_count: usize,
-    /// Payload bytes of what is owed.
+    /// Total payload size of the SENDs that are not acked yet.
     pending_ack_bytes: usize,
-    /// With the id of its request.
+    /// A decoded SEND that has no message ID yet, and its JSON-RPC request ID.
     blocked_send: Option<Box<(wukong_proto::Send, Text)>>,
     last_active: Instant,
-    /// When `pending` is answered at the latest.
+    /// When `blocked_send` times out.
     blocked_send_deadline: Instant,
-    /// Of the state: first frame, authentication, draining.
+    /// When the current `state` times out. `Instant::NEVER` in the `Active` state.
     deadline: Instant,
+    /// The time for which the connection's timer is armed.
     timer_at: Instant,
-    /// Bytes handed over and not yet credited, and bytes in `frames`.
+    /// Size of the output buffer: the bytes in `frames`, plus those that the runtime has not written to the socket yet.
     output_bytes: usize,
     decoder: ConnDecoder,
     uid: Text,
-    /// Frames to hand to the shell at the end of the turn.
+    /// Encoded frames to pass to the runtime at the end of the turn.
     frames: Frames,
+    /// Pending acks in ascending order of message ID.
     pending_acks: VecDeque<PendingAck>,
     unacked: UnackedRecvs,
-    /// Of one that is read too slowly, until it has caught up.
+    /// Catch-up state. Present from when the connection starts lagging until it has caught up.
     lag: Option<Box<LagState>>,
     keys: Option<SessionKeys>,
-    /// Until it has logged in.
+    /// Present until the login succeeds or fails.
     handshake: Option<Box<Handshake>>,
     traffic: Traffic,
     opened_at: Instant,
     device_id: Text,
-    /// Its user is beyond their limits.
+    /// Present while the connection is throttled by a rate limit.
     pause: Option<Box<Pause>>,
 }
 
 impl Conn {
-    /// Nothing more may be decoded before something else has happened (back-pressure to the socket, semantics 3.1.5).
+    /// Returns `true` if no further frames may be decoded now. This applies backpressure to the socket (semantics
+    /// 3.1.5).
     fn is_blocked(&self) -> bool {
         matches!(self.state, ConnState::Authenticating | ConnState::Closing)
             || self.is_refused()
@@ -163,7 +182,7 @@ impl Conn {
             || self.pause.as_ref().is_some_and(|p| p.is_blocking())
     }
 
-    /// Nothing that it says is listened to.
+    /// Returns `true` if the login was refused. All further input is discarded.
     const fn is_refused(&self) -> bool {
         matches!(self.state, ConnState::RefusalDelayed(_) | ConnState::Refused)
     }
@@ -177,14 +196,16 @@ impl Conn {
     }
 }
 
-/// All connections of one shard.
+/// All client connections of one shard.
 #[derive(Clone, Debug)]
 pub struct Conns {
-    /// Boxed: a table of large entries has a third of them empty, and moves them all when it grows.
+    /// The entries are boxed because about a third of a hash table is empty, and growing it moves every entry.
     map: Map<ConnId, Box<Conn>>,
-    /// The keys of `map`, for what must be done in a fixed order.
+    /// The keys of `map`, for iteration in a deterministic order.
     sorted_ids: BTreeSet<ConnId>,
+    /// The shard's message ID allocator.
     pub ids: MessageIdAllocator,
+    /// Generates the secrets and salts for key exchanges.
     secret_rng: RngStream,
     crypto_buffers: CryptoBuffers,
     encode_buffer: BytesMut,
@@ -196,14 +217,16 @@ pub struct Conns {
     presence: OwnerPresence,
     address_limiter: AddressLimiter,
     output_buffers: OutputBufferUsage,
-    /// Connections whose next SEND waits for a message id.
+    /// Connections that have a SEND waiting for a message ID.
     id_waiters: Vec<ConnId>,
     send_queues: SendQueues,
     origins: MessageOrigins,
+    /// `true` once shutdown has started. New connections are closed, and no further frames are decoded.
     pub shutting_down: bool,
 }
 
 impl Conns {
+    /// Creates an empty connection table and starts loading the state of the message ID allocator.
     pub fn boot(ctx: &mut Ctx, secret_rng: RngStream, hash_seed: u64) -> Self {
         Self {
             map: Map::with_hasher(hasher(hash_seed)),
@@ -227,23 +250,26 @@ impl Conns {
         }
     }
 
+    /// Returns the number of connections, including unauthenticated and closing ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.map.len()
     }
 
+    /// Returns `true` if the shard has no connections in any state.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.map.is_empty()
     }
 
-    /// Connections that are lagging now.
+    /// Returns the number of connections that are currently lagging.
     #[must_use]
     pub const fn lagging_count(&self) -> usize {
         self.lagging_count
     }
 
-    /// A socket was accepted.
+    /// Adds a newly accepted socket. Closes it immediately if it cannot be admitted under the connection limits, or if
+    /// the shard is shutting down.
     pub fn open(&mut self, ctx: &mut Ctx, id: ConnId, transport: Transport, peer: IpAddr) {
         ctx.counters.connections_opened += 1;
         let now = ctx.now.mono;
@@ -299,7 +325,10 @@ impl Conns {
         }
     }
 
-    /// Finds a place for a connection that has yet to log in: where there is none, the one that has waited longest for its login goes.
+    /// Applies the connection limits to a new connection. At a per-shard or per-IP limit, the oldest unauthenticated
+    /// connection is closed to admit the new one.
+    ///
+    /// Returns the address under which the connection is counted, if any.
     fn admit_unauthenticated(
         &mut self,
         ctx: &mut Ctx,
@@ -331,7 +360,7 @@ impl Conns {
         Ok(network)
     }
 
-    /// A connection has logged in, or will not.
+    /// Stops tracking a connection as unauthenticated, after its login has succeeded or failed.
     fn finish_handshake(&mut self, id: ConnId) -> Option<Box<Handshake>> {
         let conn = self.map.get_mut(&id)?;
         let handshake = conn.handshake.take()?;
@@ -342,15 +371,15 @@ impl Conns {
         Some(handshake)
     }
 
-    /// Whose place is needed least, of those that have not logged in: who was refused, else who has waited longest. The shell ends it
-    /// when there is no place for new sockets.
+    /// Returns the best connection to evict: the oldest refused one, or else the one that has waited longest to log in.
+    /// The runtime closes it when there is no capacity for new sockets.
     #[must_use]
     pub fn oldest_unauthenticated(&self) -> Option<ConnId> {
         let refused = self.refused.first().map(|(_, conn)| *conn);
         refused.or_else(|| self.unauthenticated.oldest())
     }
 
-    /// The socket is gone.
+    /// Removes a connection after the runtime has closed its socket.
     pub fn on_closed(&mut self, ctx: &mut Ctx, id: ConnId) {
         self.record_disconnect(ctx, id, None);
         self.tear_down(ctx, id);
@@ -361,7 +390,7 @@ impl Conns {
         }
     }
 
-    /// The user authority forgets the connection, if it knows it.
+    /// Ends the handshake, and unregisters the connection from the user authority if it may be registered there.
     fn end_session(&mut self, ctx: &mut Ctx, id: ConnId) {
         if ctx.mutant(Mutant::UnauthenticatedCountLeak)
             && let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating)
@@ -375,7 +404,7 @@ impl Conns {
         }
     }
 
-    /// Ends the session, once.
+    /// Ends the session, releases its resources, and moves the connection to `Closing`. Idempotent.
     fn tear_down(&mut self, ctx: &mut Ctx, id: ConnId) {
         self.end_session(ctx, id);
         let Some(conn) = self.map.get_mut(&id) else {
@@ -393,12 +422,12 @@ impl Conns {
         }
         conn.pending_acks.clear();
         (conn.pending_ack_count, conn.pending_ack_bytes) = (0, 0);
-        // What waits is written within seconds, or never.
+        // Buffered output is either written or dropped within seconds, so stop counting it.
         let before = core::mem::take(&mut conn.output_bytes);
         self.output_buffers.update(id, before, 0);
     }
 
-    /// Closes after what was written before (semantics 3.1).
+    /// Flushes the queued frames and asks the runtime to close the socket after writing them (semantics 3.1).
     pub fn close(&mut self, ctx: &mut Ctx, id: ConnId, reason: CloseReason) {
         let Some(conn) = self.map.get(&id) else {
             return;
@@ -421,7 +450,8 @@ impl Conns {
         ctx.push_output(Output::Close { conn: id, reason });
     }
 
-    /// Bytes left for the kernel.
+    /// Records that the runtime has written `bytes` of the connection's output to the socket. This may end the lagging
+    /// state.
     pub fn on_drained(&mut self, ctx: &mut Ctx, id: ConnId, bytes: u32) {
         if let Some(conn) = self.map.get_mut(&id) {
             let before = conn.output_bytes;
@@ -433,7 +463,7 @@ impl Conns {
         }
     }
 
-    /// Queues one encoded frame; closes the connection when too much waits.
+    /// Queues one encoded frame. If the output buffer grows too large, marks the connection as lagging or closes it.
     fn write(&mut self, ctx: &mut Ctx, id: ConnId, frame: Bytes) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -441,7 +471,8 @@ impl Conns {
         if conn.state == ConnState::Closing {
             return;
         }
-        // Frames of many connections share a chunk, which none that waits for long may keep.
+        // Frames of many connections share one chunk of memory. Copy small frames for a slow connection so that it does
+        // not keep whole chunks alive.
         let should_copy =
             conn.output_bytes >= limits::FRAME_CHUNK_BYTES / 2 && frame.len() < limits::FRAME_CHUNK_BYTES / 2;
         let frame = if should_copy { Bytes::copy_from_slice(&frame) } else { frame };
@@ -454,7 +485,7 @@ impl Conns {
         }
         conn.frames.push(frame);
         if conn.output_bytes > ctx.config.outbound_max {
-            // What waits is useless to a reader that does not read; the client syncs when it comes back.
+            // The client is not reading, so the buffered output is useless. The client syncs after it reconnects.
             self.close(ctx, id, CloseReason::SlowReader);
         } else if conn.output_bytes > ctx.config.outbound_lagging && !conn.lagging && conn.state == ConnState::Active {
             self.set_lagging(ctx, id, true);
@@ -471,14 +502,14 @@ impl Conns {
         }
     }
 
-    /// Hands this turn's frames to the shell, one output per connection.
+    /// Passes the frames queued in this turn to the runtime, as one output per connection.
     pub fn flush(&mut self, ctx: &mut Ctx) {
         for id in core::mem::take(&mut ctx.dirty_conns) {
             self.flush_one(ctx, id);
         }
     }
 
-    /// The user authority answered a CONNECT.
+    /// Handles the user authority's verdict on a CONNECT.
     pub fn on_connect_verdict(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, verdict: ConnectVerdict) {
         let id = conn_ref.id;
         if !self.apply_verdict(ctx, id, verdict) {
@@ -491,6 +522,7 @@ impl Conns {
         }
     }
 
+    /// Completes a successful login: derives the session keys, sends the CONNACK, and resumes decoding.
     fn accept(&mut self, ctx: &mut Ctx, id: ConnId, level: u8, send_ban: Option<bool>) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -498,7 +530,7 @@ impl Conns {
         let Some(handshake) = conn.handshake.as_ref().filter(|_| conn.state == ConnState::Authenticating) else {
             return;
         };
-        // Without a key there is no encryption: JSON-RPC.
+        // JSON-RPC connections have no client key and are not encrypted.
         let mut server_key = Text::EMPTY;
         if let Some(client_key) = handshake.client_key {
             let mut random = [0; 48];
@@ -535,10 +567,10 @@ impl Conns {
         self.run(ctx, id);
     }
 
-    /// Encodes one frame into the shared buffer and queues it. Returns its length.
+    /// Encodes one frame into the shared buffer and queues it. Returns its length in bytes, or 0 if encoding fails.
     fn encode<E>(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> u64 {
         debug_assert!(self.encode_buffer.is_empty());
-        // Frames are cut from chunks, so that most cost no allocation of their own.
+        // Frames are split off large chunks, so most of them need no allocation.
         if self.encode_buffer.capacity() < limits::FRAME_CHUNK_BYTES / 8 {
             self.encode_buffer.reserve(limits::FRAME_CHUNK_BYTES);
         }
@@ -548,14 +580,17 @@ impl Conns {
             self.write(ctx, id, frame);
             length
         } else {
-            // A frame that cannot be encoded for this version (seq beyond u32) is not delivered (wire-protocol 4.5).
+            // Drop a frame that this protocol version cannot represent, such as a seq above `u32::MAX` (wire-protocol
+            // 4.5).
             self.encode_buffer.clear();
             ctx.counters.frames_ignored += 1;
             0
         }
     }
 
-    /// The user authority replaced or kicked this connection (semantics 3.4).
+    /// Kicks an active connection: stops deliveries and closes it after `close_delay` (semantics 3.4).
+    ///
+    /// If `disconnect` is `Some`, a DISCONNECT frame with that text is sent first.
     pub fn on_kick(
         &mut self,
         ctx: &mut Ctx,
@@ -592,7 +627,10 @@ impl Conns {
         self.rearm(ctx, id);
     }
 
-    /// Writes the one SENDACK that a SEND is owed; later ones are discarded.
+    /// Writes the SENDACK for a pending SEND. Each SEND gets exactly one SENDACK, so later results for it are ignored.
+    ///
+    /// `ack_id` is the message ID that was assigned when the SEND was decoded. `message_id` is the ID to report to the
+    /// client. They differ, for example, if the SEND is a duplicate of a stored message.
     pub fn on_send_ack(
         &mut self,
         ctx: &mut Ctx,
@@ -614,7 +652,7 @@ impl Conns {
             return;
         }
         let payload_bytes = pending.bytes as usize;
-        // A seq that the client's version cannot carry (semantics 4.9.4).
+        // Binary protocol versions below 6 have only 32 bits for the seq (semantics 4.9.4).
         let seq_overflows = version < 6 && seq > u64::from(u32::MAX) && matches!(format, WireFormat::Binary(_));
         let (seq, reason) = if seq_overflows { (0, ReasonCode::MESSAGE_SEQ_EXHAUSTED) } else { (seq, reason) };
         let ack = SendAck {
@@ -653,7 +691,8 @@ impl Conns {
         }
     }
 
-    /// Graceful stop: closes every connection that owes nothing (all of them once `force`).
+    /// Starts a graceful shutdown and closes every connection that has no pending acks. With `force`, closes all
+    /// connections.
     pub fn shut_down(&mut self, ctx: &mut Ctx, force: bool) {
         self.shutting_down = true;
         let can_close = |id: &ConnId| force || self.map.get(id).is_some_and(|c| c.pending_ack_count == 0);

@@ -1,5 +1,7 @@
-//! All that waits to be written to the connections of one shard. Beyond a limit the one with most is closed, so that no number of
-//! clients that read nothing takes the memory of the others.
+//! The limit on the total size of the output buffers of one shard.
+//!
+//! Above the limit, the connection with the largest buffer is closed. Clients that do not read therefore cannot exhaust
+//! the memory, however many of them there are.
 
 use super::Conns;
 use crate::config::ShardLimits;
@@ -9,14 +11,17 @@ use crate::ids::ConnId;
 use crate::map::BTreeSet;
 use crate::mutants::Mutant;
 
-/// The sum, and which connections it is made of.
+/// Tracks the total size of the output buffers, and which connections have the largest ones.
 #[derive(Clone, Debug)]
 pub(super) struct OutputBufferUsage {
+    /// Limit for `bytes`.
     max: usize,
     bytes: usize,
-    /// Sizes are compared in steps of two to the power of this: some 65,000 of them are the limit.
+    /// Sizes are compared in buckets of `1 << bucket_shift` bytes. The shift is chosen so that `max` is roughly 65,536
+    /// buckets.
     bucket_shift: u32,
-    /// Connections to which a step or more waits, by steps. Whoever reads has next to nothing waiting, and is never here.
+    /// Connections ordered by buffer size in buckets. Buffers smaller than one bucket are omitted, so clients that keep
+    /// up do not appear here.
     by_size: BTreeSet<(usize, ConnId)>,
 }
 
@@ -25,12 +30,12 @@ impl OutputBufferUsage {
         Self { max, bytes: 0, bucket_shift: (max >> 16 | 1).ilog2(), by_size: BTreeSet::new() }
     }
 
-    /// Bytes that wait to be written.
+    /// Returns the total size of all output buffers in bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What waits for a connection has changed.
+    /// Records that a connection's buffer size has changed from `before` to `after` bytes.
     #[inline]
     pub fn update(&mut self, id: ConnId, before: usize, after: usize) {
         self.bytes = self.bytes + after - before;
@@ -46,7 +51,7 @@ impl OutputBufferUsage {
         }
     }
 
-    /// The connection with most, if all of them have too much.
+    /// Returns the connection with the largest buffer if the total exceeds the limit.
     #[inline]
     fn largest_if_over_limit(&self) -> Option<ConnId> {
         if self.bytes <= self.max {
@@ -57,20 +62,21 @@ impl OutputBufferUsage {
 }
 
 impl Conns {
-    /// Bytes that wait to be written to all connections.
+    /// Returns the total number of bytes waiting to be written to the shard's connections.
     #[must_use]
     pub const fn output_buffer_bytes(&self) -> usize {
         self.output_buffers.bytes()
     }
 
-    /// Takes the limits of addresses and of the backlog. Who is beyond the latter is closed now.
+    /// Applies new per-IP and output buffer limits. Closes connections immediately if the total exceeds the new output
+    /// buffer limit.
     pub fn set_limits(&mut self, ctx: &mut Ctx, limits: ShardLimits) {
         ctx.config.address_limits = limits.address;
         self.address_limiter.set_limits(ctx.now.mono, limits.address);
         if core::mem::replace(&mut ctx.config.output_buffer_max, limits.output_buffer_max) == limits.output_buffer_max {
             return;
         }
-        // The steps depend on the limit.
+        // The bucket size depends on the limit, so rebuild the index.
         self.output_buffers = OutputBufferUsage::new(limits.output_buffer_max);
         for id in &self.sorted_ids {
             self.output_buffers.update(*id, 0, self.map.get(id).map_or(0, |conn| conn.output_bytes));
@@ -78,7 +84,7 @@ impl Conns {
         self.enforce_output_buffer_limit(ctx);
     }
 
-    /// More waits to be written than before: closes connections until it is within the limit.
+    /// Closes the connections with the largest output buffers until the total is within the limit.
     #[inline]
     pub(super) fn enforce_output_buffer_limit(&mut self, ctx: &mut Ctx) {
         if ctx.mutant(Mutant::OutputBufferUnbounded) {

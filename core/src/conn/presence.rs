@@ -1,5 +1,8 @@
-//! The owner's half of presence in a cluster (semantics 3.8): logins wait for the leader of their user's slot, a new leader is told which
-//! connections there are, and connections that no leader serves are closed, so that their clients go elsewhere and sync.
+//! The owner's side of presence in a cluster (semantics 3.8). The slot leader's side is in `user/slot_presence.rs`.
+//!
+//! When a slot gets a new leader, the owner sends it the connections of that slot's users. This is a *presence resync*,
+//! and logins wait until it completes. Connections that stay without a leader are closed, so that their clients
+//! reconnect to another node and sync.
 
 use super::Conns;
 use crate::ctx::{Ctx, Timer};
@@ -18,24 +21,27 @@ use alloc::vec::Vec;
 /// The connections of this shard whose users belong to one slot.
 #[derive(Clone, Debug, Default)]
 struct SlotConns {
-    /// Who was told of them. CONNECTs and ends go there, not where the routes say, so that none overtakes the roll call.
+    /// The leader to which the last resync was sent. CONNECTs and close notifications go to this leader, even if the
+    /// routing table has changed, so that they cannot overtake the resync.
     resync_target: Route,
-    /// The roll call is answered: logins are taken.
+    /// `true` once `resync_target` has acknowledged the resync. Logins are forwarded only then.
     registered: bool,
-    /// Without a leader until then, they are closed.
+    /// When the sessions are closed if the slot still has no leader. `None` if no such timeout is running.
     close_at: Option<Instant>,
+    /// Logged-in connections and their login sequence numbers.
     sessions: BTreeMap<ConnId, LoginSeq>,
-    /// CONNECTs without an answer, and whether any leader has had them.
+    /// CONNECTs that have no verdict yet. The flag is `true` if the CONNECT has been sent to any leader.
     pending_logins: BTreeMap<ConnId, (Box<ConnectEvent>, bool)>,
 }
 
-/// Those of all slots.
+/// The owner's presence state for all slots.
 #[derive(Clone, Debug)]
 pub(super) struct OwnerPresence {
-    /// Empty at a node alone.
+    /// Indexed by slot. Empty on a standalone node.
     by_slot: Vec<SlotConns>,
-    /// Since when no majority is reached, or no leader.
+    /// Since when this node has had no links to a majority of nodes, or has known no leader for any slot.
     no_quorum_since: Option<Instant>,
+    /// `true` if `no_quorum_since` is at least `PARTITION_TIMEOUT` ago.
     partitioned: bool,
     timer_at: Instant,
 }
@@ -61,13 +67,13 @@ impl OwnerPresence {
 }
 
 impl Conns {
-    /// The node has reached no majority for so long that it keeps no clients.
+    /// Returns `true` if the node has been without a quorum for so long that it closes all sessions and rejects logins.
     #[must_use]
     pub const fn is_partitioned(&self) -> bool {
         self.presence.partitioned
     }
 
-    /// Has a CONNECT judged by the authority of its user, as soon as there is one.
+    /// Forwards a CONNECT to the user authority. In a cluster, the CONNECT waits until the slot's resync has completed.
     pub(super) fn start_login(&mut self, ctx: &mut Ctx, event: Box<ConnectEvent>) {
         let (slot_leader, id) = (ctx.leader_for_key(&event.uid), event.conn.id);
         if self.presence.partitioned {
@@ -91,7 +97,10 @@ impl Conns {
         ctx.send_work(to, Work::Connect(event));
     }
 
-    /// Whether a verdict ends the login. An acceptance by an earlier leader does not: the roll call to the next one lacked this connection.
+    /// Updates the presence state for a verdict. Returns `true` if the verdict completes the login.
+    ///
+    /// An acceptance from a previous leader is ignored, because the resync sent to the current leader did not include
+    /// this connection.
     pub(super) fn apply_verdict(&mut self, ctx: &mut Ctx, id: ConnId, verdict: ConnectVerdict) -> bool {
         let Some(conn) = self.map.get(&id) else { return false };
         let Some(slot_conns) = self.presence.slot_mut(ctx.leader_for_key(&conn.uid).slot) else { return true };
@@ -106,13 +115,14 @@ impl Conns {
                 slot_conns.sessions.insert(id, login_seq);
             }
             ConnectVerdict::Accepted { .. } => return false,
-            // The next leader may have the same CONNECT by now.
+            // The CONNECT may already have been resent to the next leader, so unregister it there.
             ConnectVerdict::Refused(_) | ConnectVerdict::Unavailable => self.unregister(ctx, id),
         }
         true
     }
 
-    /// Whether a kick is that of an earlier leader, and so of a login that was repeated since.
+    /// Returns `true` if a kick comes from a previous leader and the current leader has since accepted the connection's
+    /// login. Such a kick must be ignored.
     #[must_use]
     pub fn is_stale_kick(&self, ctx: &Ctx, from: ShardAddr, conn: ConnRef) -> bool {
         let slot_conns = self
@@ -129,7 +139,7 @@ impl Conns {
             })
     }
 
-    /// The authority of its user forgets the connection, and no later one hears of it.
+    /// Tells the user authority to remove the connection, and excludes it from future resyncs.
     pub(super) fn unregister(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(uid) = self.map.get(&id).map(|conn| conn.uid.clone()) else { return };
         let slot_leader = ctx.leader_for_key(&uid);
@@ -143,7 +153,8 @@ impl Conns {
         ctx.notify(to, Notification::ConnClosed { conn: ctx.local_address(id), uid });
     }
 
-    /// Routes or links have changed: calls every leader that was not called yet, and begins to wait for those that there are not.
+    /// Handles a change of routes or links. Sends a resync to each new slot leader, and starts the partition timeout
+    /// for slots without a leader or if the quorum is lost.
     pub fn resync_presence(&mut self, ctx: &mut Ctx) {
         if ctx.config.is_standalone() {
             return;
@@ -175,6 +186,7 @@ impl Conns {
         self.close_partitioned(ctx);
     }
 
+    /// Sends the slot's sessions to its leader in pages. Always sends at least one page.
     fn send_resync(&self, ctx: &mut Ctx, slot: SlotId) {
         let SlotConns { resync_target, sessions, .. } = &self.presence.by_slot[usize::from(slot.0)];
         let entry = |(id, login_seq): (&ConnId, &LoginSeq)| {
@@ -202,7 +214,10 @@ impl Conns {
         }
     }
 
-    /// The roll call is answered. `missed`: connections that some registry has lacked; their clients have to sync.
+    /// Handles a leader's acknowledgment of a resync, and forwards the pending logins to that leader.
+    ///
+    /// `missed` lists connections that were absent from some leader's registry and may have missed messages. They are
+    /// closed so that their clients reconnect and sync.
     pub fn on_registered(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, missed: Vec<ConnId>) {
         let is_current = |slot_conns: &&mut SlotConns| {
             slot_conns.resync_target.epoch == epoch && slot_conns.resync_target.leader != ShardAddr::NONE
@@ -221,7 +236,8 @@ impl Conns {
         logins.into_iter().for_each(|event| self.forward_login(ctx, leader, event));
     }
 
-    /// Closes the connections that have been without a leader or a majority for too long, and not all at once.
+    /// Closes the connections that have been without a slot leader or a quorum for too long. The closes are spread over
+    /// time so that the clients do not all reconnect at once.
     pub fn close_partitioned(&mut self, ctx: &mut Ctx) {
         if ctx.mutant(Mutant::PartitionedNodeKeepsClients) {
             return;

@@ -1,7 +1,8 @@
-//! Pauses of a connection whose user is beyond their limits (see [`crate::user::pace`]): what they send next waits in the socket.
+//! The owner's side of rate limiting. The user authority's side is in [`crate::user::rate_limit`].
 //!
-//! What waits behind a SEND waits too, PINGs among it. So no pause is longer than [`limits::RATE_LIMIT_PAUSE_MAX`]: then one SEND
-//! passes, with what stands before it.
+//! When a user exceeds a limit, the owner pauses decoding on the connection, so further frames wait in the socket.
+//! PINGs wait too, so a single pause lasts at most [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, frames are handled up
+//! to and including the next SEND.
 
 use super::{ConnState, Conns};
 use crate::ctx::rate_limit::RateLimiter;
@@ -16,39 +17,43 @@ use alloc::boxed::Box;
 use core::time::Duration;
 use wukong_proto::Text;
 
-/// Of a connection whose user is beyond their limits.
+/// The state of a throttled connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pause {
-    /// Then they are within them again.
+    /// When the connection is within its limits again.
     until: Instant,
-    /// Nothing is decoded before. `NEVER`: it goes on, up to the next SEND.
+    /// When decoding resumes. `Instant::NEVER` means that it has resumed and continues through the next SEND.
     resume_at: Instant,
 }
 
 impl Pause {
-    /// Nothing may be decoded now.
+    /// Returns `true` while decoding is paused.
     pub const fn is_blocking(self) -> bool {
         self.resume_at.0 != Instant::NEVER.0
     }
 
-    /// When it is to be looked at.
+    /// Returns the time for which the connection's timer must be armed.
     pub const fn resume_at(self) -> Instant {
         self.resume_at
     }
 }
 
-/// What a connection has sent, and its user's authority has not heard of.
+/// The SENDs of a connection that have not been reported to the user authority yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnreportedUsage {
     messages: u32,
     bytes: u32,
-    /// What it has told an authority on another shard. That one's word takes time, or is lost with a link, and SENDs that are refused
-    /// here wait for nothing meanwhile: so a connection that alone is beyond its user's limits pauses by itself.
+    /// Tracks the usage that was reported to an authority on another shard, so that a connection that exceeds the
+    /// user's limits on its own throttles itself.
+    ///
+    /// The authority's throttle notification takes time and can be lost with a link. Until it arrives, nothing else
+    /// would slow down SENDs that this shard rejects locally.
     local_limiter: Option<Box<RateLimiter>>,
 }
 
 impl UnreportedUsage {
-    /// One SEND more. The authority hears of them once they are worth a mail.
+    /// Counts one SEND with a payload of `bytes`. Reports to the user authority once enough usage has accumulated to
+    /// justify a shard message.
     pub fn add(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text, bytes: usize) {
         self.messages = self.messages.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes as u32);
@@ -76,7 +81,7 @@ impl UnreportedUsage {
     }
 }
 
-/// PINGs within the second that ends then, by connection.
+/// Number of PINGs per connection in the current one-second window.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PingCounts {
     window_end: Instant,
@@ -84,7 +89,8 @@ pub(super) struct PingCounts {
 }
 
 impl Conns {
-    /// A PING was answered. They go past the user's authority, so each connection has a limit of its own.
+    /// Counts a PING and throttles the connection if it sends too many. PINGs do not reach the user authority, so the
+    /// limit is per connection.
     pub(super) fn on_ping(&mut self, ctx: &mut Ctx, id: ConnId) {
         if ctx.now.mono >= self.pings.window_end {
             self.pings = PingCounts { window_end: ctx.now.mono + Duration::from_secs(1), by_conn: BTreeMap::new() };
@@ -97,9 +103,9 @@ impl Conns {
         }
     }
 
-    /// The user of a connection is beyond their limits until then.
+    /// Throttles a connection until `until`. An existing pause is never shortened.
     pub fn on_throttle(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, until: Instant) {
-        // One that was kicked is still listened to until its client has heard of it.
+        // A kicked connection can still send until it is closed, so it must be throttled too.
         let accepts_input = |state| matches!(state, ConnState::Active | ConnState::Draining(_));
         let Some(conn) = self.map.get_mut(&conn_ref.id).filter(|c| accepts_input(c.state)) else { return };
         ctx.counters.connections_paused += u64::from(conn.pause.is_none());
@@ -107,7 +113,7 @@ impl Conns {
         self.pause(ctx, conn_ref.id, until);
     }
 
-    /// Nobody owes anything: each pause ends when it is looked at next.
+    /// Clears all recorded usage after the limits have changed. Each pause ends the next time it is checked.
     pub fn reset_rate_limits(&mut self, now: Instant) {
         for id in &self.sorted_ids {
             let Some(conn) = self.map.get_mut(id) else { continue };
@@ -118,7 +124,7 @@ impl Conns {
         }
     }
 
-    /// A SEND has passed. During a pause it was the only one that may, so the next waits again.
+    /// Pauses a throttled connection again after a SEND, because only one SEND may pass per pause.
     pub(super) fn renew_pause(&mut self, ctx: &mut Ctx, id: ConnId) {
         if let Some(until) = self.map.get(&id).and_then(|c| c.pause.as_ref()).map(|p| p.until) {
             self.pause(ctx, id, until);
@@ -128,7 +134,8 @@ impl Conns {
     fn pause(&mut self, ctx: &mut Ctx, id: ConnId, until: Instant) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else { return };
-        // It is over, and its timer is due. Only that lets the connection go on with what it has read.
+        // The pause has expired and its timer is due. Let the timer end it, because only the timer resumes decoding of
+        // the buffered frames.
         let ends_by_timer = until <= now && conn.pause.as_ref().is_some_and(|p| p.is_blocking());
         let ends_by_timer = ctx.mutate(Mutant::RateLimitResumeLost, ends_by_timer, false);
         if ends_by_timer {
@@ -141,7 +148,7 @@ impl Conns {
         }
     }
 
-    /// Lets a connection go on whose pause is over, or has lasted as long as it may at once.
+    /// Resumes decoding if the pause has ended or has reached its maximum length.
     pub(super) fn resume_if_due(&mut self, ctx: &mut Ctx, id: ConnId) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else { return };
@@ -154,7 +161,7 @@ impl Conns {
                 pause.resume_at = pause.until;
             }
         }
-        // The server did not listen: that its client said nothing is no sign.
+        // The server was not reading during the pause, so that time must not count toward the idle timeout.
         conn.last_active = now;
         ctx.run_queue.push_back(RunKey::Conn(id));
     }

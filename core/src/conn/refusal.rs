@@ -1,5 +1,7 @@
-//! Logins that are refused. The answer comes at once, unless its address was wrong too often; the connection ends some seconds later,
-//! for there are clients that are back within half a second of that, again and again.
+//! Handling of refused logins.
+//!
+//! The CONNACK is sent immediately, unless the client's address has too many failed logins. The connection then stays
+//! open for a few seconds, because some clients reconnect in an endless loop within half a second of each close.
 
 use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
@@ -13,10 +15,10 @@ use crate::timeline::StepKind;
 use core::time::Duration;
 use wukong_proto::{ConnAck, ReasonCode, Text};
 
-/// Connections that were told that they may not log in, by when they end.
+/// Connections that have been sent a refusal, ordered by the time at which they are closed.
 pub(super) type RefusedConns = BTreeSet<(Instant, ConnId)>;
 
-/// For the log, the metrics and the trail.
+/// Records a refused login in the log, the metrics and the timeline.
 fn record_refusal(ctx: &mut Ctx, id: ConnId, conn: &Conn, error: LoginError) {
     ctx.observe(Observation::ConnectRefused { conn: id, uid: conn.uid.clone(), fault: error });
     ctx.counters.connects_refused += 1;
@@ -25,7 +27,8 @@ fn record_refusal(ctx: &mut Ctx, id: ConnId, conn: &Conn, error: LoginError) {
 }
 
 impl Conns {
-    /// The user authority refused a login. Whoever is wrong often waits for the answer; what else arrives is thrown away.
+    /// Handles a login that the user authority refused. Delays the CONNACK if the address has too many failed logins,
+    /// and discards all further input.
     pub(super) fn on_login_refused(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating) else {
@@ -39,13 +42,14 @@ impl Conns {
         if delay.is_zero() {
             return self.refuse(ctx, id, error);
         }
-        // Whoever does not wait for the answer was wrong all the same.
+        // Record the failure now, because the client may disconnect before the delayed CONNACK is sent.
         record_refusal(ctx, id, conn, error);
         ctx.counters.logins_delayed += 1;
         conn.deadline = now + delay;
         self.rearm(ctx, id);
     }
 
+    /// Refuses a login without delay.
     pub(super) fn refuse(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
         if let Some(conn) = self.map.get(&id) {
             record_refusal(ctx, id, conn, error);
@@ -53,7 +57,7 @@ impl Conns {
         }
     }
 
-    /// CONNACK with the reason (wire-protocol 8.1).
+    /// Sends a CONNACK with the failure `reason` and schedules the close (wire-protocol 8.1).
     pub(super) fn send_refusal(&mut self, ctx: &mut Ctx, id: ConnId, reason: ReasonCode) {
         let Some(conn) = self.map.get(&id) else {
             return;
@@ -70,7 +74,10 @@ impl Conns {
         self.close_after_refusal(ctx, id);
     }
 
-    /// Leaves it to the client to go, for a while. It is no stranger any more: it takes nobody's place who may still log in.
+    /// Keeps a refused connection open for a short time so that the client can close it first.
+    ///
+    /// The connection no longer counts as unauthenticated, so it does not use capacity that other clients need to log
+    /// in.
     fn close_after_refusal(&mut self, ctx: &mut Ctx, id: ConnId) {
         self.end_session(ctx, id);
         let deadline = ctx.now.mono + ctx.config.timeouts.refused_close;

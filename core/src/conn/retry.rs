@@ -1,4 +1,6 @@
-//! RECVs that a connection has not acknowledged (semantics 5.7). They are kept with it, so a RECVACK does not leave its shard.
+//! Resends RECVs that the client has not acknowledged (semantics 5.7).
+//!
+//! Unacknowledged RECVs are stored with their connection, so a RECVACK is handled on the owner shard.
 
 use super::Conns;
 use crate::ctx::{Ctx, RunKey, Timer};
@@ -17,33 +19,34 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use wukong_proto::Text;
 
-/// One RECV waiting for its RECVACK.
+/// A RECV that is waiting for its RECVACK.
 #[derive(Clone, Debug)]
 struct UnackedRecv {
     delivery: Arc<Delivery>,
-    /// Repetitions so far.
+    /// Number of times the RECV has been resent.
     retries: u8,
+    /// When the RECV is resent next.
     due: Instant,
 }
 
-/// Those of one connection.
+/// The unacknowledged RECVs of one connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnackedRecvs {
-    /// In order of their due time, because every transmission postpones by the same span.
+    /// Sorted by due time. Appending preserves the order because the retry interval is constant.
     entries: VecDeque<UnackedRecv>,
-    /// Of their payloads.
+    /// Total payload size of `entries`.
     bytes: u32,
-    /// [`Retries`] has an entry for this connection.
+    /// `true` if [`RetryScheduler`] has an entry for this connection.
     scheduled: bool,
 }
 
-/// What a shard knows of those of all its connections.
+/// Schedules RECV retries for all connections of a shard. Failed catch-up reads are retried through the same queue.
 #[derive(Clone, Debug)]
 pub(super) struct RetryScheduler {
-    /// Connections, by when they are looked at.
+    /// Connections ordered by the time of their next check.
     queue: BTreeSet<(Instant, ConnId)>,
     timer_at: Instant,
-    /// Of payloads, once for each connection.
+    /// Total payload size of all unacknowledged RECVs. A shared payload counts once per connection.
     pub bytes: usize,
 }
 
@@ -52,7 +55,8 @@ impl RetryScheduler {
         Self { queue: BTreeSet::new(), timer_at: Instant::NEVER, bytes: 0 }
     }
 
-    /// Keeps a RECV before it is written, unless the connection keeps too much (semantics 5.7.4). So many `sessions` share the room.
+    /// Tracks a RECV for retry before it is written, unless the connection has too many unacknowledged RECVs (semantics
+    /// 5.7.4). `sessions` is the number of sessions that share the shard's memory budget.
     pub fn track(
         &mut self,
         ctx: &mut Ctx,
@@ -61,7 +65,8 @@ impl RetryScheduler {
         delivery: &Arc<Delivery>,
         sessions: usize,
     ) {
-        // When all of them keep too much, nobody keeps more than an equal part of it: whoever acknowledges is none the worse.
+        // When the shard is over its budget, each session is limited to an equal share. Clients that acknowledge
+        // promptly stay below it.
         let total_max = ctx.config.unacked_max;
         let fair_share = if self.bytes > total_max { total_max / sessions.max(1) } else { usize::MAX };
         let bytes = delivery.record.payload.len();
@@ -87,7 +92,7 @@ impl RetryScheduler {
         }
     }
 
-    /// Nothing is repeated for this connection any more.
+    /// Drops all unacknowledged RECVs of a connection.
     pub fn release(&mut self, unacked: &mut UnackedRecvs) {
         self.bytes -= core::mem::take(unacked).bytes as usize;
     }
@@ -102,7 +107,7 @@ impl UnackedRecvs {
         self.entries.iter().position(|entry| entry.delivery.record.message_id == message_id)
     }
 
-    /// `all` is the sum of the shard.
+    /// Removes the entry at `index` and subtracts its size from `total_bytes`, the total for the shard.
     fn remove(&mut self, index: usize, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
         let delivery = self.entries.remove(index)?.delivery;
         self.bytes -= delivery.record.payload.len() as u32;
@@ -114,14 +119,16 @@ impl UnackedRecvs {
         self.entries.front().map_or(Instant::NEVER, |entry| entry.due)
     }
 
-    /// Of a client that does not read what was written nothing is repeated: what is due is due one span later.
+    /// Postpones all due RECVs by one retry interval. Resending is pointless while the client is not reading.
     fn postpone(&mut self, now: Instant) {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.due <= now) {
             self.entries.push_back(UnackedRecv { due: now + limits::RECV_RETRY_INTERVAL, ..entry });
         }
     }
 
-    /// A RECV that is due. One that was repeated often enough is given up, the client syncs, and so is one whose lifetime is over.
+    /// Returns the next RECV that is due and reschedules it.
+    ///
+    /// Drops RECVs that have expired or reached the retry limit. The client gets the latter when it syncs.
     fn poll_due(&mut self, now: Now, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
         loop {
             let entry = self.entries.front_mut().filter(|entry| entry.due <= now.mono)?;
@@ -138,7 +145,7 @@ impl UnackedRecvs {
 }
 
 impl Conns {
-    /// The client has the message.
+    /// Handles a RECVACK: stops retrying the message and, for a command, records the acknowledgment in the user's slot.
     pub(super) fn on_recv_ack(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64) {
         if ctx.mutant(Mutant::RecvackIgnored) {
             return;
@@ -150,7 +157,7 @@ impl Conns {
             Some(delivery) => ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::RecvAcked)),
             None => ctx.record_step(|| TimelineStep { message_id, ..conn.timeline_step(id, StepKind::RecvAcked) }),
         }
-        // A command that the user's main device has is taken (semantics 5.8).
+        // A command counts as acknowledged once the user's master device has received it (semantics 5.8).
         let Some(delivery) = acked.filter(|delivery| delivery.record.flags.sync_once() && conn.level == 1) else {
             return;
         };
@@ -159,14 +166,15 @@ impl Conns {
         let command =
             Box::new(Command::User(UserCommand::AckCommands { uid: conn.uid.clone(), up_to, clear_unacked: false }));
         let leader = ctx.leader_for_key(&conn.uid);
-        // Call 0 is nobody's: if this is refused, the next sync of commands hands it out once more.
+        // Call ID 0 means that no caller waits for the result. If the proposal fails, the next command sync returns the
+        // command again.
         ctx.send_to_leader(
             leader,
             ShardRequest::Propose { reply_to: ctx.local_address(0), slot: leader.slot, command },
         );
     }
 
-    /// Repeats RECVs that were not acknowledged in time, up to a batch. Returns how much it did.
+    /// Resends up to one batch of RECVs that were not acknowledged in time. Returns the units of work done.
     pub fn on_retry_timer(&mut self, ctx: &mut Ctx) -> usize {
         ctx.arm(Timer::RecvRetry, &mut self.retries.timer_at, Instant::NEVER);
         let mut handled = 0;
@@ -177,7 +185,7 @@ impl Conns {
             }
             self.retries.queue.pop_first();
             handled += self.resend_due(ctx, id).max(1);
-            // A read of what it missed may have been refused a while ago.
+            // The entry may also have been scheduled to retry a failed catch-up read.
             self.catch_up(ctx, id);
         }
         if ctx.mutant(Mutant::RecvRetryTimerNotArmed) && self.retries.queue.len() == 1 {
@@ -188,11 +196,13 @@ impl Conns {
         handled
     }
 
-    /// Writes what is due, but so little at once that nobody who reads lags by it. Returns how many RECVs that were.
+    /// Resends the due RECVs of one connection and returns their number. The bytes per call are limited so that the
+    /// retries do not make a reading client lag.
     fn resend_due(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
         let (now, mut count, mut bytes) = (ctx.now.mono, 0, 0);
         while let Some(conn) = self.map.get_mut(&id) {
-            // One long RECV makes a client that reads lag for a moment. That must not cost the others a whole span.
+            // One large RECV can make a reading client lag briefly. Do not delay its other retries by a full interval
+            // in that case.
             if conn.lagging && !conn.lag.as_ref().is_some_and(|lag| lag.is_reading(now)) {
                 conn.unacked.postpone(now);
             }

@@ -1,7 +1,9 @@
-//! From a decoded SEND to its channel: the sender's chain, and what that may wait for (semantics 4.4).
+//! Forwards decoded SENDs to their channel authority. A SEND runs through the checks in `chain.rs`, and is queued if it
+//! must wait (semantics 4.4).
 //!
-//! A connection learns its user's send ban with the login. That holds as every fact about a person does (`ctx/lease.rs`), whether or not
-//! the connection is still registered, and is asked for again by the first SEND that finds it void.
+//! A connection receives its user's send ban with the login verdict and caches it. Like all cached user data, the value
+//! is protected by a lease (`ctx/lease.rs`), whether or not the connection is still registered. After an invalidation,
+//! the next SEND requests the value again.
 
 use super::Conns;
 use super::chain::{StageResult, run_chain};
@@ -15,21 +17,24 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use wukong_proto::{ReasonCode, Text};
 
-/// What a connection knows of its user's send ban.
+/// A connection's cached copy of its user's send ban.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CachedSendBan {
-    /// [`Ctx::contact_version`] before it was asked for.
+    /// The value of [`Ctx::contact_version`] before the ban was requested. The cache is stale if the version has
+    /// changed.
     cache_version: u32,
+    /// Whether the user has a send ban. `None` if unknown.
     pub banned: Option<bool>,
 }
 
 impl CachedSendBan {
-    /// It is asked for now.
+    /// Returns an empty cache entry for a request that is about to be sent.
     pub fn pending(ctx: &Ctx, uid: &Text) -> Self {
         Self { cache_version: ctx.contact_version(uid), banned: None }
     }
 
-    /// None: the connection's waiting SENDs are run when more is known.
+    /// Returns whether the user has a send ban. Returns `None` if the SEND must wait for a lookup or a lease. The
+    /// connection's queued SENDs are run again afterwards.
     fn get(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text) -> Option<bool> {
         let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
         let cached = ctx.mutate(Mutant::SendBanStale, cached, self.banned);
@@ -52,21 +57,26 @@ impl CachedSendBan {
     }
 }
 
-/// SENDs of one connection, of which the first waits for exactly one thing: the send ban, a lease, or credit. They outlive the connection.
+/// The queued SENDs of one connection. The first SEND waits for exactly one thing: the send ban, a lease, or credit.
+/// The queue can outlive the connection.
 #[derive(Clone, Debug)]
 struct SendQueue {
     ban: CachedSendBan,
     events: VecDeque<Box<SendEvent>>,
 }
 
-/// SENDs that have not passed their sender's chain.
+/// The SENDs of all connections that have not passed the chain yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SendQueues {
     queues: BTreeMap<ConnId, SendQueue>,
+    /// Total size of the queued SENDs.
     pub bytes: usize,
 }
 
-/// The connections that the newest messages came from, by rising id. A new leader hands messages on from its log, which names no origin.
+/// The connections that sent the most recent messages, in ascending order of message ID.
+///
+/// A new channel leader redelivers messages from its log, which does not store the origin. This list prevents such a
+/// message from being echoed to the connection that sent it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageOrigins(VecDeque<(i64, ConnId)>);
 
@@ -84,7 +94,8 @@ impl MessageOrigins {
 }
 
 impl Conns {
-    /// An id for the repeat of a SEND. Its connection knows the message as its own by this one, too (INV-16).
+    /// Allocates a new message ID for retrying a SEND, or returns `None` if no ID is available. Records `conn` as the
+    /// origin of the new ID too, so that the message is not echoed to it (INV-16).
     pub fn next_retry_id(&mut self, ctx: &mut Ctx, conn: ConnId) -> Option<i64> {
         let message_id = self.ids.next_id(ctx)?;
         if conn.call().is_none() {
@@ -93,7 +104,8 @@ impl Conns {
         Some(message_id)
     }
 
-    /// A SEND goes its way, behind those of its connection that wait.
+    /// Forwards a SEND, or queues it after the waiting SENDs of the same connection. Rejects it if it must wait and the
+    /// queues are full.
     pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: CachedSendBan, event: Box<SendEvent>) {
         let id = event.conn.id;
         if !ctx.config.is_standalone() {
@@ -114,7 +126,7 @@ impl Conns {
         queue.events.push_back(event);
     }
 
-    /// Runs the chain. Gives the SEND back if it has to wait.
+    /// Runs the chain, then forwards or rejects the SEND. Returns the SEND if it must wait.
     fn try_forward(
         &mut self,
         ctx: &mut Ctx,
@@ -133,12 +145,12 @@ impl Conns {
                 return Some(event);
             }
             StageResult::Reject(reason) => ack_unstored(ctx, &event, reason),
-            StageResult::Continue => unreachable!("the chain ends with a decision"),
+            StageResult::Continue => unreachable!("the SEND chain never returns Continue"),
         }
         None
     }
 
-    /// What the SENDs of a connection waited for may have come. Returns how many went on.
+    /// Retries the queued SENDs of a connection in order. Returns the number of SENDs that left the queue.
     pub fn run_sends(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
         let Some(mut queue) = self.send_queues.queues.remove(&id) else { return 0 };
         if let Some(conn) = self.map.get_mut(&id) {
@@ -151,7 +163,7 @@ impl Conns {
         while let Some(event) = queue.events.pop_front() {
             let size = event.size();
             if event.deadline <= ctx.now.mono {
-                // The connection's timer answers it.
+                // The connection's timer sends the SENDACK for the timeout.
                 ctx.fail_unforwarded(&event);
             } else if let Some(event) = self.try_forward(ctx, &mut queue.ban, event) {
                 queue.events.push_front(event);
@@ -169,7 +181,8 @@ impl Conns {
         handled
     }
 
-    /// The user's slot answered. None: nobody could say, and the SEND that asked is refused.
+    /// Handles the response to a send ban lookup. `None` means that the lookup failed, and the SEND that caused it is
+    /// rejected.
     pub fn on_send_ban(&mut self, ctx: &mut Ctx, id: ConnId, banned: Option<bool>) {
         let Some(queue) = self.send_queues.queues.get_mut(&id) else { return };
         queue.ban.banned = banned;

@@ -1,4 +1,4 @@
-//! What an operator sees of a connection (http-api 11.3).
+//! Connection statistics (http-api 11.3), timeline steps and in-flight counts for monitoring.
 
 use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
@@ -10,13 +10,13 @@ use wukong_proto::Send;
 pub use wukong_api::status::{ConnStats, Traffic};
 
 impl Conn {
-    /// A step of this connection, for the trail.
+    /// Builds a timeline step with this connection's user and device.
     pub(super) fn timeline_step<'a>(&'a self, id: ConnId, kind: StepKind<'a>) -> TimelineStep<'a> {
         let device = Device { conn: id, id: Snippet::from(&self.device_id), flag: self.device_flag };
         TimelineStep { device: Some(device), ..TimelineStep::for_user(&self.uid, kind) }
     }
 
-    /// The first step of a message.
+    /// Builds the `Sent` step, which is the first step in a message's timeline.
     pub(super) fn sent_timeline_step<'a>(&'a self, id: ConnId, message_id: i64, send: &'a Send) -> TimelineStep<'a> {
         let kind = StepKind::Sent { channel_id: Snippet::from(&send.channel_id), channel_type: send.channel_type };
         TimelineStep { message_id, client_msg_no: Snippet::from(&send.client_msg_no), ..self.timeline_step(id, kind) }
@@ -24,12 +24,13 @@ impl Conn {
 }
 
 impl Conns {
-    /// The session of a connection is about to end, if it has one.
+    /// Records a `Disconnected` timeline step if the connection has a session. `reason` is `None` if the server did not
+    /// initiate the close.
     pub(super) fn record_disconnect(&self, ctx: &mut Ctx, id: ConnId, reason: Option<CloseReason>) {
         let Some(conn) = self.map.get(&id) else { return };
         match conn.state {
             ConnState::Active => ctx.record_step(|| conn.timeline_step(id, StepKind::Disconnected(reason))),
-            // A client that is kicked mostly goes before it is closed.
+            // A kicked client usually disconnects before the server closes it. Report the kick as the reason anyway.
             ConnState::Draining(reason) => {
                 ctx.record_step(|| conn.timeline_step(id, StepKind::Disconnected(Some(reason))))
             }
@@ -37,8 +38,8 @@ impl Conns {
         }
     }
 
-    /// What connections are owed, or wait for.
-    #[expect(clippy::disallowed_methods, reason = "sums have no order")]
+    /// Returns labeled counts of the work in flight for connections. All of them are zero when the shard is idle.
+    #[expect(clippy::disallowed_methods, reason = "the sums do not depend on the iteration order")]
     pub fn in_flight(&self) -> [(&'static str, usize); 10] {
         let sum_by = |f: fn(&Conn) -> usize| self.map.values().map(|c| f(c)).sum::<usize>();
         [
@@ -58,7 +59,7 @@ impl Conns {
         ]
     }
 
-    /// `None`: no such connection, or it is not authenticated.
+    /// Returns the statistics of a connection, or `None` if it does not exist or is not logged in.
     #[must_use]
     pub fn stats(&self, id: ConnId) -> Option<ConnStats> {
         let conn = self.map.get(&id).filter(|c| matches!(c.state, ConnState::Active | ConnState::Draining(_)))?;

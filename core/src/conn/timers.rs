@@ -1,4 +1,4 @@
-//! Deadlines of a connection: one timer, armed for the earliest of what it waits for.
+//! Connection timeouts. Each connection has one timer, which is armed for the earliest of its deadlines.
 
 use super::{ConnState, Conns};
 use crate::ctx::{Ctx, RunKey, Timer};
@@ -9,8 +9,8 @@ use crate::time::Instant;
 use wukong_proto::{ReasonCode, Send, SendAck, Text};
 
 impl Conns {
-    /// Arms the timer for the earliest deadline. The idle deadline is checked when the timer fires, not moved by
-    /// every byte.
+    /// Arms the timer for the connection's earliest deadline. Incoming data does not rearm the timer. Instead, the idle
+    /// deadline is checked again when the timer fires.
     pub(super) fn rearm(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
@@ -26,7 +26,7 @@ impl Conns {
         ctx.arm(Timer::Conn(id), &mut conn.timer_at, at);
     }
 
-    /// Arms the timer earlier if need be; cheap when it already is.
+    /// Arms the timer for `at`, unless it is already armed for that time or an earlier one.
     pub(super) fn arm_if_earlier(&mut self, ctx: &mut Ctx, id: ConnId, at: Instant) {
         if let Some(conn) = self.map.get_mut(&id)
             && at < conn.timer_at
@@ -35,6 +35,8 @@ impl Conns {
         }
     }
 
+    /// Handles all expired deadlines of a connection (state timeout, rate limit pause, idle timeout and SEND timeouts),
+    /// and rearms its timer.
     pub fn on_timer(&mut self, ctx: &mut Ctx, id: ConnId) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else {
@@ -43,7 +45,7 @@ impl Conns {
         conn.timer_at = Instant::NEVER;
         debug_assert!(
             conn.fully_decoded || conn.is_blocked() || self.shutting_down || ctx.run_queue.contains(RunKey::Conn(id)),
-            "frames of a connection wait for nothing, and nobody runs it"
+            "connection has buffered frames but is neither blocked nor scheduled"
         );
         if conn.deadline <= now {
             let reason = match conn.state {
@@ -69,14 +71,15 @@ impl Conns {
             self.time_out_blocked_send(ctx, id);
         }
         while let Some(ack_id) = self.first_overdue_ack(id, now) {
-            // The outcome is unknown: the client resends with the same client_msg_no (semantics 3.1.5).
+            // The outcome is unknown. The client resends with the same `client_msg_no` (semantics 3.1.5).
             ctx.counters.sendacks_timed_out += 1;
             self.on_send_ack(ctx, id, ack_id, ack_id, 0, ReasonCode::SYSTEM_ERROR);
         }
         self.rearm(ctx, id);
     }
 
-    /// A SEND got no message id in time. What came behind it has waited, too, and goes on.
+    /// Rejects the SEND that timed out waiting for a message ID, and resumes decoding. Later SENDs have waited too, so
+    /// they are rejected without waiting if there is still no ID.
     fn time_out_blocked_send(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         conn.blocked_send_deadline = Instant::NEVER;
@@ -88,7 +91,7 @@ impl Conns {
         self.refuse_without_id(ctx, id, send, request_id);
     }
 
-    /// A SEND is answered without a message id; it was never passed on.
+    /// Rejects a SEND that got no message ID and was therefore never forwarded.
     pub(super) fn refuse_without_id(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let format = conn.wire_format();

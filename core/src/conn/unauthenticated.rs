@@ -1,16 +1,18 @@
-//! Connections that have not logged in, by how long they have waited. When there is no place for a new one, the one that has waited
-//! longest makes room: who says nothing, or is slow, shuts nobody out.
+//! Tracks unauthenticated connections by age.
+//!
+//! At a connection limit, the oldest one is closed to admit a new one. Idle or slow clients therefore cannot lock out
+//! others.
 
 use super::address::Network;
 use crate::ids::ConnId;
 use crate::map::BTreeSet;
 use crate::time::Instant;
 
-/// See the module.
+/// The connections that have not logged in yet, ordered by the time they were opened.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnauthenticatedConns {
     all: BTreeSet<(Instant, ConnId)>,
-    /// Those that are counted by their address.
+    /// The connections that count toward a per-IP limit, grouped by address.
     by_network: BTreeSet<(Network, Instant, ConnId)>,
 }
 
@@ -33,7 +35,7 @@ impl UnauthenticatedConns {
         }
     }
 
-    /// Who has waited longest.
+    /// Returns the connection that has waited longest to log in.
     pub fn oldest(&self) -> Option<ConnId> {
         self.all.first().map(|(_, conn)| *conn)
     }

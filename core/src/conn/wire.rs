@@ -1,5 +1,8 @@
-//! The two protocols of clients, decided by a connection's first byte: what it reads, and what is written to it. A JSON-RPC
-//! connection is never encrypted, and its requests have ids of their own, which answers repeat (semantics 3.1.6).
+//! Decoding and encoding for the two client protocols, binary and JSON-RPC. The first byte of a connection selects the
+//! protocol.
+//!
+//! JSON-RPC connections are never encrypted, and their requests have IDs that the responses must echo (semantics
+//! 3.1.6).
 
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
@@ -15,41 +18,47 @@ use wukong_proto::jsonrpc::response::reason_message;
 use wukong_proto::jsonrpc::{self, Document, PayloadFormat, RequestError};
 use wukong_proto::{ConnAck, Decoder, Disconnect, Event, Frame, ReasonCode, Recv, SendAck, Text, Violation};
 
-/// Decoder of a connection. Binary until the first byte tells otherwise.
+/// The decoder of a connection. It starts as `Binary` and is replaced if the first byte indicates JSON-RPC.
 #[derive(Clone, Debug)]
 pub(super) enum ConnDecoder {
     Binary(Decoder),
     Json(Box<JsonState>),
 }
 
-// A binary connection pays nothing for the other protocol.
+// JSON-RPC support must not make binary connections larger.
 const _: () = assert!(size_of::<ConnDecoder>() == size_of::<Decoder>());
 
 #[derive(Clone, Debug)]
 pub(super) struct JsonState {
     decoder: jsonrpc::Decoder,
-    /// Id of the CONNECT that is being answered.
+    /// The request ID of the CONNECT, stored until the CONNACK is written.
     connect_request_id: Text,
     payload_format: PayloadFormat,
 }
 
-/// How a frame is written.
+/// The encoding of outgoing frames.
 #[derive(Clone, Copy)]
 pub(super) enum WireFormat {
-    /// At this version.
+    /// The binary protocol with this version.
     Binary(u8),
+    /// JSON-RPC with this payload encoding.
     Json(PayloadFormat),
 }
 
-/// What was read next. A frame comes with the id of its request: the empty text in the binary protocol.
-#[allow(clippy::large_enum_variant, reason = "it is taken apart where it is returned")]
+/// The result of decoding the next frame.
+#[allow(clippy::large_enum_variant, reason = "the value is destructured immediately and never stored")]
 pub(super) enum DecodeResult {
+    /// More bytes are needed.
     Incomplete,
+    /// A frame and its JSON-RPC request ID. The ID is empty in the binary protocol.
     Frame(Frame, Text),
-    /// More than a stranger may send.
+    /// The frame exceeds the size limit for unauthenticated connections.
     TooLong,
+    /// A JSON-RPC document that requires no action.
     Ignored,
+    /// An invalid JSON-RPC request.
     InvalidRequest(RequestError),
+    /// A violation of the binary protocol.
     Violation(Violation),
 }
 
@@ -85,7 +94,7 @@ impl ConnDecoder {
         }
     }
 
-    /// The negotiated version, which the layout of frames depends on.
+    /// Sets the negotiated protocol version, which determines the layout of binary frames.
     pub fn set_version(&mut self, version: u8) {
         if let Self::Binary(decoder) = self {
             decoder.set_version(version);
@@ -108,7 +117,8 @@ impl ConnDecoder {
         }
     }
 
-    /// The same before the login: whoever is not known yet gets room for a CONNECT, and no more, however it is cut.
+    /// Decodes the next frame of an unauthenticated connection. The frame may have at most `UNAUTHENTICATED_BYTES_MAX`
+    /// bytes, which is enough for a CONNECT, regardless of how it is split across reads.
     pub fn next_unauthenticated(&mut self) -> DecodeResult {
         let before = self.buffered();
         let next = self.next();
@@ -121,7 +131,7 @@ impl ConnDecoder {
         if len > limits::UNAUTHENTICATED_BYTES_MAX { DecodeResult::TooLong } else { next }
     }
 
-    /// Lets go of what was fed. Only its answer is still to be written.
+    /// Discards the buffered input, but keeps the state that is needed to write the CONNACK.
     pub fn clear(&mut self) {
         match self {
             Self::Binary(decoder) => *decoder = Decoder::new(decoder.version()),
@@ -129,7 +139,8 @@ impl ConnDecoder {
         }
     }
 
-    /// A CONNECT is about to be answered. Returns the version that it asks for: one that names none wants the newest.
+    /// Records a CONNECT and returns the protocol version that the client requests. A JSON-RPC client that specifies no
+    /// version gets the newest one.
     pub fn on_connect(&mut self, version: u8, request_id: Text) -> u8 {
         let Self::Json(json) = self else { return version };
         json.connect_request_id = request_id;
@@ -149,7 +160,7 @@ impl ConnDecoder {
 }
 
 impl Conns {
-    /// A document that asks for nothing. As the first one it is no CONNECT.
+    /// Handles a JSON-RPC document that requires no action. Before CONNECT, such a document is a protocol violation.
     pub(super) fn on_ignored(&mut self, ctx: &mut Ctx, id: ConnId) {
         ctx.counters.frames_ignored += 1;
         if self.map.get(&id).is_some_and(|c| c.state == ConnState::AwaitConnect) {
@@ -157,8 +168,10 @@ impl Conns {
         }
     }
 
-    /// A document that cannot be acted on: it is answered and dropped. Over TCP nobody can tell where the next one begins
-    /// (wire-protocol 9.4).
+    /// Responds to an invalid JSON-RPC request with an error and drops it (wire-protocol 9.4).
+    ///
+    /// The connection is closed if it has not sent CONNECT yet, or if it uses plain TCP, where the start of the next
+    /// document cannot be found.
     pub(super) fn on_request_error(&mut self, ctx: &mut Ctx, id: ConnId, error: &RequestError) {
         let Some(conn) = self.map.get(&id) else {
             return;
@@ -174,7 +187,8 @@ impl Conns {
         }
     }
 
-    /// A frame that has no place here.
+    /// Closes a connection that sent a frame that is not allowed in its current state. A JSON-RPC request gets an error
+    /// response first.
     pub(super) fn on_unexpected_frame(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
         if !request_id.is_empty() {
             self.put_error(ctx, id, request_id, 0, &"a session begins with connect, and with one only");
@@ -186,7 +200,7 @@ impl Conns {
         if self.map.get(&id).is_some_and(|c| c.state == ConnState::AwaitConnect) {
             ctx.observe(Observation::InvalidHandshake {
                 conn: id,
-                description: "something else than connect, with which a session begins",
+                description: "the first frame is not a valid CONNECT",
             });
         }
         ctx.counters.violations += 1;
@@ -197,7 +211,7 @@ impl Conns {
         self.put(ctx, id, |out| jsonrpc::put_error(request_id, code, message, out))
     }
 
-    /// Writes what can always be written. Returns its length.
+    /// Encodes and queues a frame whose encoding cannot fail. Returns its length in bytes.
     fn put(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut bytes::BytesMut)) -> u64 {
         self.encode(ctx, id, |out| {
             write(out);
@@ -223,7 +237,7 @@ impl Conns {
         };
     }
 
-    /// `ack` has what is echoed in place of the client_msg_no: of a JSON-RPC client that is the id of its request.
+    /// Writes a SENDACK. On a JSON-RPC connection, `ack.client_msg_no` must hold the request ID.
     pub(super) fn put_send_ack(&mut self, ctx: &mut Ctx, id: ConnId, ack: &SendAck, format: WireFormat) {
         ctx.frame_bytes.sendack_bytes += match format {
             WireFormat::Binary(version) => self.encode(ctx, id, |out| wukong_proto::encode_send_ack(ack, version, out)),
@@ -232,7 +246,8 @@ impl Conns {
     }
 
     pub(super) fn put_pong(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
-        // Only a JSON-RPC ping has an id, and without one it is ignored.
+        // Only JSON-RPC pings have a request ID, and those without one never get here. An empty ID therefore means
+        // binary.
         ctx.frame_bytes.pong_bytes += if request_id.is_empty() {
             self.put(ctx, id, wukong_proto::encode_pong)
         } else {
@@ -247,7 +262,7 @@ impl Conns {
         };
     }
 
-    /// Clients of old versions fail on what they do not know (wire-protocol 8.8).
+    /// Writes an EVENT. Skips binary clients below version 5, which fail on unknown frame types (wire-protocol 8.8).
     pub(super) fn put_event(&mut self, ctx: &mut Ctx, id: ConnId, event: &Event) {
         let Some(format) = self.map.get(&id).map(|c| c.wire_format()) else {
             return;

@@ -1,8 +1,12 @@
-//! SENDs of this shard's connections and calls, kept until their channels have answered (semantics 4.4.7).
+//! Forwards SENDs from this shard's connections and API calls to their channel authorities. In a cluster, each SEND is
+//! buffered until its outcome is known, so that it can be retried (semantics 4.4.7).
 //!
-//! Those of one sender to one channel are a series, which goes out in rounds, each by one route. A round ends when the route changes or a
-//! SEND is not taken. The next one begins with the oldest SEND, and not before all of the last are answered or given up for lost.
-//! What is kept when a SEND gets RateLimit shares that answer instead of being sent again: each round would wait its turn in the full queue.
+//! The SENDs from one sender to one channel form a *send window*. A window is sent in *attempts*, and each attempt uses
+//! one route. An attempt ends when the route changes or a SEND is not accepted. The next attempt starts with the oldest
+//! SEND, but only after every SEND of the previous attempt has a response or is considered lost.
+//!
+//! When a SEND is rejected with `RateLimit`, the other SENDs in its window get the same rejection instead of a retry.
+//! Otherwise every further attempt would have to wait in the channel's full queue.
 
 use super::orphans::Orphans;
 use super::{Ctx, RunKey, Timer};
@@ -18,58 +22,73 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
+/// The state of a buffered SEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SendState {
+    /// Waiting to be sent or resent.
     Waiting,
-    /// At this place of the present round.
+    /// Sent at this position of the current attempt.
     Sent(u64),
-    /// Its ack waits for that of an earlier SEND that was repeated (INV-8).
+    /// Completed, but the ack is held until an earlier, retried SEND has been acked (INV-8).
     Done(SendOutcome),
 }
 
+/// A SEND that has not been acked yet.
 #[derive(Clone, Debug)]
 struct BufferedSend {
     event: Box<SendEvent>,
-    /// Ascends over all series.
+    /// Arrival number. It increases across all windows of the shard.
     number: u64,
     state: SendState,
+    /// Whether the SEND has been sent at least once.
     was_sent: bool,
-    /// Nobody knows what became of an earlier attempt.
+    /// Whether an earlier attempt had an unknown outcome, so that the message may already be stored.
     outcome_unknown: bool,
-    /// For the next attempt. `None`: the last one may have used it up, and another has not been given yet.
+    /// The message ID for the next attempt. `None` if the previous attempt may have used the ID and a new one has not
+    /// been allocated yet.
     message_id: Option<i64>,
 }
 
+/// The buffered SENDs from one sender to one channel.
 #[derive(Clone, Debug)]
 struct SendWindow {
+    /// The sender's uid and the channel.
     key: (Text, Option<ChannelKey>),
     slot: SlotId,
-    /// In the order in which they came.
+    /// The SENDs in arrival order.
     sends: VecDeque<BufferedSend>,
-    /// How many of them wait, and how many are sent.
+    /// Number of SENDs in the state `Waiting`.
     waiting: usize,
+    /// Number of SENDs in the state `Sent`.
     sent: usize,
+    /// Number of the current attempt.
     attempt: u32,
+    /// Route of the current attempt.
     route: Route,
+    /// Position of the next SEND within the current attempt.
     next_position: u64,
-    /// The round has ended. By the same route the next one does not begin before this.
+    /// Earliest start of the next attempt on the same route. `None` until the current attempt has ended.
     retry_at: Option<Instant>,
-    /// The slot has another leader: until when the former one may still answer.
+    /// After a leader change, the time until which responses from the previous leader are awaited. Otherwise `NEVER`.
     grace_deadline: Instant,
-    /// The number of the last SEND that was kept when one got RateLimit.
+    /// Arrival number of the newest buffered SEND at the time of this window's last `RateLimit` rejection.
     rate_limited_up_to: u64,
 }
 
-/// See the module.
+/// All send windows of a shard.
 #[derive(Clone, Debug)]
 pub(super) struct Forwards {
+    /// Window IDs by sender and channel.
     by_key: Map<(Text, Option<ChannelKey>), u64>,
     windows: BTreeMap<u64, Box<SendWindow>>,
-    /// Series whose far leader had no credit.
+    /// Windows that wait for credit from a remote leader, as (leader, window ID).
     awaiting_credit: BTreeSet<(ShardAddr, u64)>,
     orphans: Orphans,
+    /// Total size of the buffered SENDs in bytes.
     bytes: usize,
+    /// Size of the buffered SENDs in bytes, indexed by slot.
     bytes_by_slot: Vec<usize>,
+    /// Arrival number of the newest SEND.
     last_number: u64,
     timer_at: Instant,
 }
@@ -88,7 +107,7 @@ impl Forwards {
         }
     }
 
-    /// The number of the series to which it belongs.
+    /// Appends a SEND to its window, which is created if needed, and returns the window ID.
     fn buffer(&mut self, slot: SlotId, event: Box<SendEvent>) -> u64 {
         self.bytes += event.size();
         self.bytes_by_slot[usize::from(slot.0)] += event.size();
@@ -137,7 +156,7 @@ impl SendWindow {
             - usize::from(matches!(previous, SendState::Sent(_)));
     }
 
-    /// Its connection or call is answered.
+    /// Removes the SEND at `index` and reports `outcome` to its connection or API call.
     fn finish(&mut self, ctx: &mut Ctx, index: usize, outcome: SendOutcome) {
         self.set_state(index, SendState::Done(outcome));
         let Some(BufferedSend { event, .. }) = self.sends.remove(index) else { return };
@@ -150,7 +169,7 @@ impl SendWindow {
         ctx.finish_send(&event, outcome);
     }
 
-    /// See [`Orphans`].
+    /// Fails the waiting SENDs that would overtake a failed SEND of a closed connection. See [`Orphans`].
     fn abandon_orphans(&mut self, ctx: &mut Ctx) {
         for index in (0..self.sends.len()).rev() {
             if self.sends[index].state == SendState::Waiting
@@ -161,8 +180,10 @@ impl SendWindow {
         }
     }
 
-    /// Whether it shares the RateLimit of another one: see the module. A refusal would say of one in doubt that it is not stored, and a call
-    /// may have been answered already, so these are repeated all the same.
+    /// Returns whether the SEND at `index` is rejected because another SEND in the window got `RateLimit`.
+    ///
+    /// Two kinds of SENDs are retried anyway. A SEND with an unknown outcome may be stored, so a rejection could be
+    /// false. An API call may already have received its response.
     fn is_rate_limited(&self, index: usize) -> bool {
         let send = &self.sends[index];
         send.number <= self.rate_limited_up_to && !send.outcome_unknown && send.event.conn.id.call().is_none()
@@ -173,7 +194,7 @@ impl SendWindow {
         self.finish(ctx, index, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
     }
 
-    /// One of the series got RateLimit.
+    /// Rejects the waiting SENDs after a SEND in this window got `RateLimit`.
     fn on_rate_limited(&mut self, ctx: &mut Ctx) {
         if ctx.mutant(Mutant::RetryLoopAfterRateLimit) {
             return;
@@ -189,6 +210,7 @@ impl SendWindow {
         }
     }
 
+    /// Applies the outcome of the SEND at `index`: completes the SEND, holds its ack, or marks it for a retry.
     fn on_outcome(&mut self, ctx: &mut Ctx, index: usize, outcome: SendOutcome) {
         let now = ctx.now.mono;
         self.retry_at = self.retry_at.max(match outcome {
@@ -201,13 +223,13 @@ impl SendWindow {
         let send = &self.sends[index];
         let must_ack_first =
             |earlier: &BufferedSend| earlier.outcome_unknown || matches!(earlier.state, SendState::Done(_));
-        // Only a log knows a message again, and only by its number.
+        // A retry is safe only if it can be deduplicated, which needs a stored message with a `client_msg_no`.
         let retryable = !send.event.client_msg_no.is_empty() && !send.event.flags.no_persist();
         match outcome {
             SendOutcome::Accepted { .. } if self.sends.range(..index).any(must_ack_first) => {
                 self.set_state(index, SendState::Done(outcome))
             }
-            // A refusal would say that it is not stored.
+            // An earlier attempt may have stored the message, so a rejection could be false.
             SendOutcome::Refused(_) if send.outcome_unknown => self.finish(ctx, index, SendOutcome::Unknown),
             SendOutcome::Unknown if retryable => {
                 self.sends[index].outcome_unknown = true;
@@ -224,7 +246,7 @@ impl SendWindow {
         }
     }
 
-    /// No answer of this round is awaited any more.
+    /// Stops waiting for the responses of the current attempt and treats their outcomes as unknown.
     fn on_attempt_lost(&mut self, ctx: &mut Ctx) {
         for index in (0..self.sends.len()).rev() {
             if matches!(self.sends[index].state, SendState::Sent(_)) {
@@ -233,7 +255,7 @@ impl SendWindow {
         }
     }
 
-    /// Whether SENDs may leave, if need be in a new round.
+    /// Starts a new attempt if one is needed and allowed. Returns whether SENDs may be sent now.
     fn update_route(&mut self, ctx: &mut Ctx) -> bool {
         let (now, route) = (ctx.now.mono, ctx.routes.get(self.slot));
         if route == self.route && self.retry_at.is_none() {
@@ -256,7 +278,7 @@ impl SendWindow {
         route.leader != ShardAddr::NONE
     }
 
-    /// Answers those in front that are done or overdue.
+    /// Completes the SENDs at the front of the window that are done or past their deadline.
     fn finish_front(&mut self, ctx: &mut Ctx) {
         while let Some(first) = self.sends.front() {
             match first.state {
@@ -267,9 +289,10 @@ impl SendWindow {
         }
     }
 
+    /// Sends the waiting SENDs in order, until credit or message IDs run out.
     fn send_waiting(&mut self, ctx: &mut Ctx, window_id: u64) {
         let Route { epoch, leader } = self.route;
-        // From behind: nearly always it is the last one alone.
+        // Search from the back, because usually only the last SEND is waiting.
         let waiting = (0..self.sends.len()).rev().filter(|index| self.sends[*index].state == SendState::Waiting);
         let Some(first) = waiting.take(self.waiting).last() else { return };
         for index in first..self.sends.len() {
@@ -307,7 +330,9 @@ impl SendWindow {
 }
 
 impl Ctx {
-    /// Whether a SEND for this slot can be forwarded or kept. Slots that take nothing leave the others their part of the room.
+    /// Returns whether a SEND for this slot can be forwarded or buffered.
+    ///
+    /// Each slot is guaranteed an equal part of the buffer, so a stalled slot cannot block the others.
     pub fn can_forward(&self, slot_leader: SlotLeader) -> bool {
         let slot_bytes = self.forwards.bytes_by_slot[usize::from(slot_leader.slot.0)];
         let bytes_max = limits::SENDS_BUFFERED_BYTES_MAX;
@@ -319,7 +344,8 @@ impl Ctx {
                 || self.has_credit(slot_leader.shard, WorkClass::Route))
     }
 
-    /// Hands a SEND to the authority of its channel, which is at home there.
+    /// Forwards a SEND to its channel authority on `slot_leader`, or rejects it with `RateLimit` if there is no
+    /// capacity.
     pub fn forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>) {
         if !self.can_forward(slot_leader) {
             self.counters.queue_refusals += 1;
@@ -340,7 +366,8 @@ impl Ctx {
         self.send_work(to, Work::ChannelSend(event));
     }
 
-    /// Changes a series, and does what follows from that.
+    /// Applies `change` to a window. Then updates its route, completes and sends SENDs where possible, and removes the
+    /// window if it is empty.
     fn update_window(&mut self, window_id: u64, change: impl FnOnce(&mut Self, &mut SendWindow)) {
         let Some(mut window) = self.forwards.windows.remove(&window_id) else { return };
         change(self, &mut window);
@@ -366,7 +393,8 @@ impl Ctx {
         }
     }
 
-    /// An authority answered. What it says of an earlier round is not heard: the repeat gets an answer of its own.
+    /// Handles a channel authority's response to a forwarded SEND. A response to an earlier attempt is ignored, because
+    /// the retry gets its own response.
     pub fn on_forward_outcome(&mut self, window_id: u64, attempt: u32, position: u64, outcome: SendOutcome) {
         self.update_window(window_id, |ctx, window| {
             if window.attempt == attempt
@@ -380,7 +408,10 @@ impl Ctx {
         });
     }
 
-    /// Gives the repeats of a series new ids, and sends them. If `next` runs out, the timer tries again.
+    /// Allocates new message IDs for the retries in a window and sends them. If `next_id` returns `None`, the forwards
+    /// timer tries again later.
+    ///
+    /// Returns the cost for the turn's event budget, which is always 1.
     pub fn renew_message_ids(
         &mut self,
         window_id: u64,
@@ -398,7 +429,7 @@ impl Ctx {
         1
     }
 
-    /// This shard has given credit for SENDs back.
+    /// Resumes the windows that wait for credit from `leader`.
     pub(super) fn on_forward_credit(&mut self, leader: ShardAddr) {
         while let Some(key) = self.forwards.awaiting_credit.range((leader, 0)..=(leader, u64::MAX)).next().copied()
             && self.has_credit(leader, WorkClass::Route)
@@ -408,26 +439,27 @@ impl Ctx {
         }
     }
 
-    /// A connection has ended with SENDs unanswered.
+    /// Records that a connection closed with unacked SENDs. See [`Orphans`].
     pub fn orphan_forwards(&mut self, conn: ConnId) {
         if !self.config.is_standalone() {
             self.forwards.orphans.on_conn_closed(self.now.mono, conn);
         }
     }
 
-    /// A SEND has failed before it was forwarded.
+    /// Records that a SEND failed before it was forwarded. See [`Orphans`].
     pub fn fail_unforwarded(&mut self, event: &SendEvent) {
         if !self.config.is_standalone() {
             self.forwards.orphans.on_send_failed(self.now.mono, event);
         }
     }
 
-    /// Routes have changed.
+    /// Updates all windows after a route change.
     pub fn reroute_forwards(&mut self) {
         self.update_all_windows(|_, _| {});
     }
 
-    /// No answer of this process comes any more. Its routes are vacated.
+    /// Treats the attempts in flight to `process` as lost after its link went down. The caller has already cleared the
+    /// routes to that process.
     pub fn on_forwards_link_down(&mut self, process: ShardAddr) {
         self.update_all_windows(|ctx, window| {
             if window.route.leader.is_same_process(process) {
@@ -436,7 +468,7 @@ impl Ctx {
         });
     }
 
-    /// Deadlines, pauses and graces are looked at together, as long as anything is kept.
+    /// Checks the deadlines, backoffs and grace periods of all windows. The timer repeats while any SEND is buffered.
     pub fn on_forwards_timer(&mut self) {
         self.forwards.timer_at = Instant::NEVER;
         self.forwards.orphans.sweep(self.now.mono);
@@ -452,7 +484,7 @@ impl Ctx {
         }
     }
 
-    /// What is kept.
+    /// Returns the named in-flight counters of the send windows.
     pub fn forwards_in_flight(&self) -> [(&'static str, usize); 2] {
         let Forwards { by_key, awaiting_credit, bytes, .. } = &self.forwards;
         [("send windows", by_key.len() + awaiting_credit.len()), ("bytes of buffered SENDs", *bytes)]

@@ -1,7 +1,8 @@
-//! The authority's answers to SENDs, and the gaps that they leave (semantics 4.4.7).
+//! Sends a channel authority's responses to SENDs, and tracks gaps to preserve message order (semantics 4.4.7).
 //!
-//! If m1 is refused and m2 stored, and both answers are lost, their owner repeats both, and m1 might be stored behind m2. So behind a SEND
-//! that was not taken nothing of its round is: the owner begins another round when it has heard of the gap.
+//! A *gap* is a SEND that was not accepted. Suppose that m1 is rejected, m2 is stored, and both responses are lost. The
+//! owner retries both, and m1 could be stored after m2. To prevent this, the authority accepts no SEND after a gap in
+//! the same attempt. The owner starts a new attempt when it learns of the gap.
 
 use super::Ctx;
 use crate::ids::{ConnRef, ShardAddr};
@@ -12,16 +13,17 @@ use crate::shard_msg::{Forward, SendEvent, SendOutcome, ShardResponse};
 use crate::time::Instant;
 use wukong_proto::ReasonCode;
 
-/// The gaps of one span of time.
+/// The gaps recorded during one rotation period.
 #[derive(Clone, Debug, Default)]
 struct GapBucket {
-    /// The first place that was not taken, by owner, series and round.
+    /// Position of the first SEND that was not accepted, by (owner, window ID, attempt).
     first_gap: BTreeMap<(ShardAddr, u64, u32), u64>,
-    /// Some were not noted: every round counts as having one behind its first SEND.
+    /// Whether gaps were dropped because the bucket was full. If so, every attempt is assumed to have a gap after its
+    /// first SEND.
     overflowed: bool,
 }
 
-/// Each is remembered for [`limits::SEND_GAP_TTL`] at least.
+/// Recent gaps, in two rotating buckets. Each gap is retained for at least [`limits::SEND_GAP_TTL`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct SendGaps {
     buckets: [GapBucket; 2],
@@ -47,7 +49,7 @@ impl SendGaps {
 }
 
 impl Ctx {
-    /// Whether an earlier SEND of its round was not taken.
+    /// Returns whether an earlier SEND of the same attempt as `event` was not accepted.
     pub fn is_after_gap(&mut self, event: &SendEvent) -> bool {
         let Some(Forward { window, attempt, position, .. }) = event.forward else { return false };
         if self.mutant(Mutant::SendAcceptedAfterGap) {
@@ -60,12 +62,14 @@ impl Ctx {
         position > 0 && self.gaps.buckets.iter().any(has_earlier_gap)
     }
 
-    /// Says what became of a SEND.
+    /// Reports the outcome of a SEND to its owner.
     pub fn finish_send(&mut self, event: &SendEvent, outcome: SendOutcome) {
         self.respond_to_send(event.conn, event.message_id, event.forward, outcome);
     }
 
-    /// The same by its parts. Without a forward nobody keeps the SEND, and this is its terminal answer.
+    /// Like [`Self::finish_send`], for callers that no longer have the `SendEvent`.
+    ///
+    /// If `forward` is `None`, the owner does not buffer the SEND for a retry, so the response is the final ack.
     pub fn respond_to_send(&mut self, conn: ConnRef, ack_id: i64, forward: Option<Forward>, outcome: SendOutcome) {
         if let Some(forward) = forward {
             if !matches!(outcome, SendOutcome::Accepted { .. }) {

@@ -1,5 +1,7 @@
-//! Questions that this shard has taken as the leader of their slots. Machines see a question with [`ShardAddr::for_request`] as the address
-//! to answer, and know nothing of tickets: their answer finds its asker here.
+//! Tracks the leader requests that this shard has accepted as a slot leader.
+//!
+//! Each request gets a local number, and its reply address is replaced with [`ShardAddr::for_request`]. State machines
+//! respond to that address and never see request IDs. This module routes the response back to the requester.
 
 use super::Ctx;
 use crate::api::RetryPolicy;
@@ -11,32 +13,37 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+/// An accepted request that has no response yet.
 #[derive(Clone, Debug)]
 struct InboundRequest {
     from: ShardAddr,
     id: RequestId,
-    /// Its asker has given up by then.
+    /// The time by which the requester has timed out.
     deadline: Instant,
-    /// Until it is begun.
+    /// The request, or `None` once it has started.
     leader_request: Option<Box<LeaderRequest>>,
+    /// Whether the request still waits for a quorum to confirm the leadership.
     unconfirmed: bool,
-    /// Once it is begun: its slot, and whether it is a call.
+    /// The request's slot and whether it is an API call. `None` before the request starts, or if a slot drain should
+    /// not wait for it.
     serving: Option<(SlotId, bool)>,
     retry_policy: RetryPolicy,
 }
 
-/// See the module.
+/// The leader requests that a shard has accepted and not yet responded to.
 #[derive(Clone, Debug, Default)]
 pub struct InboundRequests {
+    /// Requests by local number.
     accepted: BTreeMap<u64, InboundRequest>,
-    /// Calls that are not begun: those of a slot begin in the order in which they came.
+    /// API calls that have not started, as (slot, number). The calls of a slot start in arrival order.
     waiting_calls: BTreeSet<(SlotId, u64)>,
-    /// Questions that are looked at again at the end of the turn.
+    /// Numbers of the requests that the shard tries to start at the end of the turn.
     pub recheck: BTreeSet<u64>,
     last_number: u64,
 }
 
 impl InboundRequests {
+    /// Returns the named in-flight counters of inbound requests.
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
             ("accepted inbound requests", self.accepted.len()),
@@ -44,18 +51,20 @@ impl InboundRequests {
         ]
     }
 
+    /// Records that a quorum has confirmed the leadership for this request.
     pub fn mark_confirmed(&mut self, number: u64) {
         if let Some(entry) = self.accepted.get_mut(&number) {
             entry.unconfirmed = false;
         }
     }
 
-    /// The question, unless it is begun.
+    /// Returns the request if it has not started yet.
     pub fn get_waiting(&self, number: u64) -> Option<&LeaderRequest> {
         self.accepted.get(&number)?.leader_request.as_deref()
     }
 
-    /// The same, if it waits neither for a confirmation nor for a call before it.
+    /// Returns the request if it has not started and waits neither for a leadership confirmation nor for an earlier API
+    /// call.
     pub fn get_startable(&self, number: u64) -> Option<&LeaderRequest> {
         let leader_request =
             self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?.leader_request.as_deref()?;
@@ -63,12 +72,12 @@ impl InboundRequests {
             .then_some(leader_request)
     }
 
-    /// Whether a call of the slot, or else another question, is begun and not answered.
+    /// Returns whether `slot` has a started, unfinished API call (if `is_call`) or other request (if not).
     pub fn is_serving(&self, slot: SlotId, is_call: bool) -> bool {
         self.accepted.values().any(|entry| entry.serving == Some((slot, is_call)))
     }
 
-    /// It does not count as such.
+    /// Makes [`Self::is_serving`] ignore this request, so that a slot drain does not wait for it.
     pub fn exclude_from_drain(&mut self, number: u64) {
         if let Some(entry) = self.accepted.get_mut(&number) {
             entry.serving = None;
@@ -79,7 +88,8 @@ impl InboundRequests {
         self.waiting_calls.range((slot, 0)..=(slot, u64::MAX)).next().map(|(_, number)| *number)
     }
 
-    /// It waits no longer, and makes way for the call behind it.
+    /// Marks the request as started and returns it. If it is an API call, the slot's next call is scheduled for a
+    /// recheck.
     pub fn start(&mut self, number: u64) -> Option<Box<LeaderRequest>> {
         let entry = self.accepted.get_mut(&number)?;
         let leader_request = entry.leader_request.take()?;
@@ -104,7 +114,9 @@ impl InboundRequests {
 }
 
 impl Ctx {
-    /// Takes a question and returns its number, or declines it.
+    /// Accepts a leader request and returns its local number.
+    ///
+    /// Responds with `Busy` and returns `None` if too many requests are in flight or the request has no reply address.
     pub fn accept_request(
         &mut self,
         from: ShardAddr,
@@ -145,7 +157,7 @@ impl Ctx {
         Some(number)
     }
 
-    /// Tells the asker, unless it was told before or cannot be.
+    /// Sends `result` to the requester. Does nothing if the request was already completed or its link went down.
     pub fn finish_request(&mut self, number: u64, mut result: Result<ShardResponse, RejectReason>) {
         if let Some(InboundRequest { from, id, retry_policy, .. }) = self.inbound_requests.remove(number) {
             if !self.shard_links.has_capacity(from, &result) {
@@ -156,6 +168,7 @@ impl Ctx {
         }
     }
 
+    /// Rejects the requests whose deadline has passed.
     pub(super) fn expire_inbound_requests(&mut self) {
         while let Some((number, entry)) = self.inbound_requests.accepted.first_key_value() {
             if entry.deadline > self.now.mono {

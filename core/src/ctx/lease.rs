@@ -1,9 +1,12 @@
-//! The lease of a pair of nodes (semantics 4.6.9). What this shard remembers of the slots of a node, its own node too, holds as long as
-//! all shards of that node have answered a question that was sent less than a second ago. Mail keeps its order, so whatever they declared
-//! void before their answer is forgotten by then.
+//! Leases that limit how long a shard may use cached slot data (semantics 4.6.9).
 //!
-//! A fact about a person may be used when [`Ctx::contact_version`] is what it was before the fact was asked for, and [`Ctx::check_lease`] for
-//! the node of that person's home. Who finds the lease cold calls [`Ctx::wait_for_lease`].
+//! A shard holds one lease per node, including its own node. Data cached from a node's slots is valid while every shard
+//! of that node has responded to a lease request that was sent less than one second ago. Shard messages are ordered, so
+//! all invalidations sent before that response have already been applied.
+//!
+//! Cached data about a user may be used if [`Ctx::contact_version`] has not changed since the data was requested and
+//! [`Ctx::check_lease`] succeeds for the node that leads the user's slot. If the lease has expired, the caller waits
+//! with [`Ctx::wait_for_lease`].
 
 use super::{Ctx, RunKey, Timer};
 use crate::ids::{NodeId, ShardAddr, SlotId};
@@ -14,17 +17,19 @@ use crate::shard_msg::ShardRequest;
 use crate::time::Instant;
 use alloc::vec::Vec;
 
+/// The lease for one node.
 #[derive(Clone, Debug)]
 struct Lease {
     node: NodeId,
-    /// The earliest of `by_shard`.
+    /// The earliest expiry time in `by_shard`.
     expires_at: Instant,
-    /// Whoever uses it from then on asks again.
+    /// The first use of the lease at or after this time renews it.
     renew_at: Instant,
+    /// Expiry time of the grant from each shard of the node.
     by_shard: Vec<(ShardAddr, Instant)>,
 }
 
-/// The leases of one shard, and who waits for one.
+/// The leases of one shard, and the state machines that wait for a lease.
 #[derive(Clone, Debug)]
 pub struct Leases {
     held: Vec<Lease>,
@@ -39,7 +44,9 @@ impl Default for Leases {
 }
 
 impl Ctx {
-    /// Whether what came from this node may be used now. Only asking renews a lease, so one that nobody uses costs nothing.
+    /// Returns whether data cached from `node` may be used now, and starts a renewal if one is due.
+    ///
+    /// Only this check renews a lease, so an unused lease causes no traffic.
     #[inline]
     pub fn check_lease(&mut self, node: NodeId) -> bool {
         if self.config.is_standalone() {
@@ -54,17 +61,17 @@ impl Ctx {
         now < self.leases.held[index].expires_at
     }
 
-    /// Whether the system accounts are those that the present leader of their slot told.
+    /// Returns whether the cached system accounts came from the current leader of slot 0.
     pub fn has_current_system_uids(&self) -> bool {
         self.config.is_standalone() || self.system_uids_source == self.routes.get(SlotId(0))
     }
 
-    /// Whether a verdict may rest on [`Self::is_system_uid`] now.
+    /// Returns whether [`Self::is_system_uid`] is current enough to base a decision on.
     pub fn check_system_lease(&mut self) -> bool {
         self.check_lease(self.slot_leader(SlotId(0)).shard.node()) && self.has_current_system_uids()
     }
 
-    /// Runs `key` when a lease begins to hold or a slot has another leader, and else when it is time to ask again.
+    /// Schedules `key` to run when a lease becomes valid, a slot leader changes, or the renewal interval has passed.
     pub fn wait_for_lease(&mut self, key: RunKey) {
         self.counters.lease_waits += u64::from(self.leases.waiting.insert(key));
         if self.leases.timer_at == Instant::NEVER {
@@ -76,7 +83,7 @@ impl Ctx {
         self.leases.waiting.len()
     }
 
-    /// Each looks for itself whether it can go on.
+    /// Schedules all state machines that wait for a lease. Each one checks its lease again.
     pub fn wake_lease_waiters(&mut self) {
         self.arm_leases_timer(Instant::NEVER);
         for key in core::mem::take(&mut self.leases.waiting) {
@@ -84,7 +91,7 @@ impl Ctx {
         }
     }
 
-    /// A shard answered the question that left at `sent`.
+    /// Handles the response from shard `from` to the lease request that was sent at `sent_at`.
     pub fn on_lease_granted(&mut self, from: ShardAddr, sent_at: Instant) {
         let now = self.now.mono;
         let sent_at = sent_at.min(now);
@@ -99,7 +106,7 @@ impl Ctx {
         }
     }
 
-    /// Mail of this process may have been lost.
+    /// Drops the lease for `process`, because invalidations from it may have been lost.
     pub fn drop_lease(&mut self, process: ShardAddr) {
         self.leases.held.retain(|lease| lease.node != process.node());
         if self.system_uids_source.leader.is_same_process(process) {
@@ -107,7 +114,7 @@ impl Ctx {
         }
     }
 
-    /// None: mail does not reach that node.
+    /// Adds an expired lease for `node` and returns its index, or `None` if the node is unreachable.
     fn create_lease(&mut self, node: NodeId) -> Option<usize> {
         let shards = self.all_shards().into_iter().filter(|shard| shard.node() == node);
         let by_shard: Vec<_> = shards.map(|shard| (shard, Instant(0))).collect();

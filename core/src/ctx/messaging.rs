@@ -1,4 +1,5 @@
-//! Mail leaves here, to a shard that is near (of this process) or far, and credit for work is kept.
+//! Sends shard messages to local shards (in this process) and remote shards, and implements credit-based flow control
+//! for work messages.
 
 use super::{Ctx, RunKey};
 use crate::config::ShardConfig;
@@ -13,54 +14,59 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wukong_proto::ReasonCode;
 
+/// Flow control state for one class of work, exchanged with one shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CreditWindow {
-    /// Below zero after work that waits for no credit, such as answers to calls: what is under way is bounded, whoever began it.
+    /// Number of work items that may still be sent. Work that does not wait for credit, such as responses to API calls,
+    /// can make it negative. Such work therefore still counts toward the in-flight limit.
     credit: isize,
+    /// Credit for finished work that has not been returned to the other shard yet.
     to_return: u32,
-    /// Work of a far shard that came on this link and is not dealt with.
+    /// Number of unfinished work items that a remote shard sent over the current link.
     remote_in_flight: u32,
+    /// State machines that wait for credit.
     waiting: VecDeque<RunKey>,
 }
 
-/// Credit with each shard that mail reaches, by class of work.
+/// The credit windows of every reachable shard, indexed by work class.
 pub(super) type CreditWindows = Vec<(ShardAddr, [CreditWindow; WorkClass::ALL.len()])>;
 
 impl Ctx {
-    /// Whether it is a shard of this process: mail to it is never lost, and its credit may be waited for.
+    /// Returns whether `shard` is in this process. Messages to a local shard are never lost, and a sender may wait for
+    /// its credit.
     pub const fn is_local(&self, shard: ShardAddr) -> bool {
         self.me.is_same_process(shard)
     }
 
-    /// Whether it is near, or its process is linked.
+    /// Returns whether `shard` is local or its process is linked to this one.
     pub fn is_reachable(&self, shard: ShardAddr) -> bool {
         self.credit_index(shard).is_some()
     }
 
-    /// The shards of this process, this one among them.
+    /// Returns the shards of this process, including this one.
     pub fn local_shards(&self) -> impl Iterator<Item = ShardAddr> + use<> {
         let me = self.me;
         (0..self.config.shards).map(move |shard| me.with_shard(ShardId(shard)))
     }
 
-    /// All shards that mail reaches, near ones first.
+    /// Returns all reachable shards, local ones first.
     pub fn all_shards(&self) -> Vec<ShardAddr> {
         self.credit_windows.iter().map(|(shard, _)| *shard).collect()
     }
 
-    /// Mail reaches these shards from now on.
+    /// Makes `shards` reachable, with full credit.
     pub fn open_credit_windows(&mut self, shards: impl Iterator<Item = ShardAddr>) {
         let full = WorkClass::ALL
             .map(|class| CreditWindow { credit: full_credit(&self.config, class), ..CreditWindow::default() });
         self.credit_windows.extend(shards.map(|shard| (shard, full.clone())));
     }
 
-    /// A shard of the process of another node that mail reaches.
+    /// Returns the address of one shard of the process linked at `node`, or `None` if there is no such link.
     pub fn linked_process(&self, node: NodeId) -> Option<ShardAddr> {
         self.credit_windows.iter().map(|(shard, _)| *shard).find(|shard| shard.node() == node && !self.is_local(*shard))
     }
 
-    /// Credit ends with the link to the process of this shard.
+    /// Drops the link state and the credit windows of `process` after its link went down.
     pub fn close_credit_windows(&mut self, process: ShardAddr) {
         self.shard_links.on_link_down(process.node());
         if self.mutant(Mutant::CreditLeakOnReconnect) {
@@ -87,12 +93,14 @@ impl Ctx {
         self.credit_index(shard).map(|index| &mut self.credit_windows[index].1[class as usize])
     }
 
-    /// Whether work for `to` may be sent now.
+    /// Returns whether work of this class may be sent to `to` now.
     pub fn has_credit(&self, to: ShardAddr, class: WorkClass) -> bool {
         self.credit(to, class) > 0
     }
 
-    /// How much work may be sent to `to` now. Far work is bounded in bytes too; when these are used up, credit is still to come back.
+    /// Returns the number of work items that may be sent to `to` now.
+    ///
+    /// Remote work also has a byte limit. When that limit is reached, the result is 0 until more credit is returned.
     pub fn credit(&self, to: ShardAddr, class: WorkClass) -> usize {
         if !self.is_local(to) && self.shard_links.is_work_credit_exhausted(to, class) {
             return 0;
@@ -101,16 +109,16 @@ impl Ctx {
             .map_or(0, |index| usize::try_from(self.credit_windows[index].1[class as usize].credit).unwrap_or(0))
     }
 
-    /// Runs `key` again when `to` has credit.
+    /// Schedules `key` to run when the local shard `to` returns credit.
     pub fn wait_for_credit(&mut self, to: ShardAddr, class: WorkClass, key: RunKey) {
         self.counters.shard_msgs_credit_waits += 1;
-        debug_assert!(self.is_local(to), "near waits, far refuses");
+        debug_assert!(self.is_local(to), "cannot wait for remote credit; reject the work instead");
         if let Some(window) = self.credit_window(to, class) {
             window.waiting.push_back(key);
         }
     }
 
-    /// Sends work; the caller has checked `has_credit`.
+    /// Sends work and consumes one credit. The caller has checked `has_credit`.
     pub fn send_work(&mut self, to: ShardAddr, work: Work) {
         if let Some(window) = self.credit_window(to, work.class()) {
             window.credit -= 1;
@@ -118,12 +126,13 @@ impl Ctx {
         self.send_msg(to, ShardMsg::Work(work));
     }
 
-    /// Asks one shard, whatever it leads. Nothing is kept: the answer of a far one may never come.
+    /// Sends a request to a specific shard, regardless of the slots that it leads. The request is not tracked or
+    /// retried, so the response from a remote shard may never arrive.
     pub fn send_request(&mut self, to: ShardAddr, request: ShardRequest) {
         self.send_msg(to, ShardMsg::Request(request));
     }
 
-    /// Answers whoever asked, or whose work it was.
+    /// Sends a response to the sender of a request or work item.
     pub fn respond(&mut self, to: ShardAddr, response: ShardResponse) {
         match to.request_id() {
             Some(number) => self.finish_request(number, Ok(response)),
@@ -131,7 +140,7 @@ impl Ctx {
         }
     }
 
-    /// Tells something that wants no answer.
+    /// Sends a notification, which has no response.
     pub fn notify(&mut self, to: ShardAddr, notification: Notification) {
         self.send_msg(to, ShardMsg::Notification(notification));
     }
@@ -150,7 +159,7 @@ impl Ctx {
         }
     }
 
-    /// What is under way between machines, and at the store.
+    /// Returns the named in-flight counters of the run queue, the store and the credit windows.
     pub fn in_flight(&self) -> [(&'static str, usize); 9] {
         let windows = || self.credit_windows.iter().flat_map(|(_, by_class)| by_class.iter().zip(WorkClass::ALL));
         let used_credit = |(window, class): (&CreditWindow, WorkClass)| {
@@ -169,15 +178,18 @@ impl Ctx {
         ]
     }
 
-    /// Work of a far shard has arrived.
+    /// Records the arrival of a work item from a remote shard.
     pub(super) fn hold_remote_credit(&mut self, from: ShardAddr, class: WorkClass) {
         if let Some(window) = self.credit_window(from, class) {
             window.remote_in_flight += 1;
         }
     }
 
-    /// Work from `from` is dealt with: its credit goes back. That of far work ends with its link, so whoever keeps such work forgets the
-    /// credit in `on_link_down`; and a link is never given back more than came on it.
+    /// Marks a work item from `from` as finished, so that its credit is returned.
+    ///
+    /// Remote credit is valid only for the link on which the work arrived. A state machine that holds remote work must
+    /// therefore discard that credit in `on_link_down`. A link never gets back more credit than the work that arrived
+    /// on it.
     pub fn finish_work(&mut self, from: ShardAddr, class: WorkClass) {
         let remote_count = u32::from(!self.is_local(from));
         if let Some(window) = self.credit_window(from, class).filter(|window| window.remote_in_flight >= remote_count) {
@@ -186,7 +198,7 @@ impl Ctx {
         }
     }
 
-    /// Credit came back.
+    /// Adds the credit that `from` has returned and wakes the state machines that wait for it.
     pub fn on_credit(&mut self, from: ShardAddr, class: WorkClass, count: u32) {
         let Some(index) = self.credit_index(from) else { return };
         let window = &mut self.credit_windows[index].1[class as usize];
@@ -199,7 +211,8 @@ impl Ctx {
         }
     }
 
-    /// Returns this shard's own credits to itself; true when some machine may go on.
+    /// Returns the credit for work that this shard sent to itself. The result is `true` if a state machine is ready to
+    /// run.
     pub fn flush_credit_self(&mut self) -> bool {
         let me = self.me;
         for class in WorkClass::ALL {
@@ -211,7 +224,10 @@ impl Ctx {
         !self.run_queue.is_empty()
     }
 
-    /// Returns the other shards' credits. Far credit gets a frame of its own only when it is much, or has waited for long.
+    /// Returns credit to the other shards.
+    ///
+    /// Remote credit is normally added to a frame that is sent anyway. It gets its own frame when it reaches a quarter
+    /// of the window or has waited for `SHARD_LINK_CREDIT_DELAY`.
     pub fn flush_credit_out(&mut self) {
         let deadline = core::mem::replace(&mut self.credit_flush_at, Instant::NEVER);
         for i in 0..self.credit_windows.len() {
@@ -240,13 +256,13 @@ impl Ctx {
     }
 }
 
-/// Work of a class that may be in flight to one shard.
+/// Returns the maximum number of work items of `class` that may be in flight to one shard.
 fn full_credit(config: &ShardConfig, class: WorkClass) -> isize {
     let credit_max = if class == WorkClass::Push { limits::PUSHES_MAX } else { usize::MAX };
     config.shard_msg_credit.min(credit_max) as isize
 }
 
-/// The terminal answer of a SEND that is not stored: seq 0, and the id it was given.
+/// Completes a SEND that is not stored. The ack has seq 0 and the message ID that was assigned to the SEND.
 pub(crate) fn ack_unstored(ctx: &mut Ctx, event: &SendEvent, reason: ReasonCode) {
     let accepted = SendOutcome::Accepted { message_id: event.message_id, seq: 0 };
     ctx.finish_send(event, if reason == ReasonCode::SUCCESS { accepted } else { SendOutcome::Refused(reason) });

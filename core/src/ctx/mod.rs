@@ -1,4 +1,5 @@
-//! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
+//! [`Ctx`], the state shared by all state machines of a shard: the output queue, the current write batch, storage
+//! operations in flight, timers, routes and flow control for shard messages.
 
 mod forwards;
 mod gaps;
@@ -48,114 +49,140 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
+/// A storage operation in flight.
 #[derive(Clone, Debug)]
 enum StoreOp {
+    /// A write, with the waiters to notify when it completes.
     Persist(Vec<PersistWaiter>),
-    /// Waiters and how many answers each takes.
+    /// A read, with its waiters and the number of query results that belong to each.
     Load(Vec<(LoadWaiter, usize)>),
 }
 
-/// What a completion means to the machines.
+/// A completed storage operation, matched with its waiters.
 #[derive(Debug)]
 pub enum OpResult {
+    /// The batch was written.
     Persisted(Vec<PersistWaiter>),
+    /// The read succeeded. Each waiter is paired with the results of its queries.
     Loaded(Vec<(LoadWaiter, Vec<QueryResult>)>),
+    /// The write failed, so the shard must halt.
     PersistFailed(StoreFault),
+    /// The read failed for all of these waiters.
     LoadFailed(Vec<LoadWaiter>, StoreFault),
+    /// The completion matches no operation in flight and is ignored.
     Unmatched,
 }
 
-/// Who has handed on messages of which receivers are to hear (`channel/hook_tasks.rs`).
+/// Tracks distributed messages whose hook tasks are not recorded yet (see `channel/hook_tasks.rs`).
 #[derive(Clone, Debug, Default)]
 pub struct HookSources {
-    /// Channels whose stored messages gather, and those that record with the next command.
+    /// Indexes of the channels that are batching stored messages for a later hook task.
     pub batching: Vec<u32>,
+    /// Indexes of the channels whose hook tasks go into the next slot command.
     pub ready: Vec<u32>,
-    /// Pushes of no channel, by the id of their message: how many shards have not accepted, and who was absent at the others.
+    /// In standalone mode, pushes without a channel, by message ID. The value holds the number of shards that have not
+    /// accepted the push yet, and the offline recipients that the other shards reported.
     pub without_channel: BTreeMap<u64, (usize, Option<Box<OfflineRecipients>>)>,
-    /// In a cluster: those that have not left yet, with their recipients.
+    /// In a cluster, pushes without a channel that have not been sent yet, with their recipients.
     pub unsent_pushes: VecDeque<(Vec<Text>, Arc<Delivery>)>,
+    /// Total size of `unsent_pushes` in bytes.
     pub unsent_push_bytes: usize,
-    /// Feeds whose last call failed. They will not read soon, so no rows are kept in memory for them.
+    /// Feeds whose last call failed. They will not read messages soon, so no log rows are cached for them.
     pub failing_feeds: Vec<Feed>,
     last_attempt_id: u64,
 }
 
 impl HookSources {
-    /// For a push or a read of the log. No two of a shard have the same, so a late answer meets nothing newer.
+    /// Returns a new ID for a push or a log read. IDs are unique within the shard, so a late response cannot match a
+    /// newer request.
     pub const fn next_attempt_id(&mut self) -> u64 {
         self.last_attempt_id += 1;
         self.last_attempt_id
     }
 }
 
-/// See the module.
+/// The shared state of a shard. State machines use it to send messages, access the store, set timers and emit outputs.
 #[derive(Clone, Debug)]
 pub struct Ctx {
     pub config: ShardConfig,
+    /// ID of this node's data directory.
     pub store: StoreId,
+    /// Incarnation of this process.
     pub incarnation: Incarnation,
     me: ShardAddr,
+    /// The known leader of each slot.
     pub routes: Routes,
     forwards: forwards::Forwards,
     gaps: gaps::SendGaps,
     pub outbound_requests: outbound_requests::OutboundRequests,
     pub inbound_requests: inbound_requests::InboundRequests,
+    /// The time of the input that is being handled.
     pub now: Now,
-    /// None until the store said where it goes on.
+    /// The clock behind [`Self::steady_ms`]. `None` until its starting value has been loaded from the store.
     pub steady_clock: Option<SteadyClock>,
     pub counters: Counters,
     pub frame_bytes: FrameBytes,
     pub histograms: Histograms,
     pub timeline: Timeline,
+    /// Whether a fatal storage error has stopped the shard. A halted shard emits only observations.
     pub halted: bool,
-    /// The disk has little space left: nothing new is taken.
+    /// Whether disk space is low. New writes are rejected while this is `true`.
     pub space_low: bool,
-    /// The counter of persisted bytes when that began.
+    /// Value of `counters.persisted_bytes` when disk space became low.
     persisted_at_low_space: u64,
-    /// System accounts beside the built-in one, sorted; none before slot 0 said so.
+    /// Sorted uids of the system accounts, without the built-in one. `None` until received from the leader of slot 0.
     pub system_uids: Option<Arc<[Text]>>,
-    /// Who told them, in which epoch.
+    /// The leader that sent `system_uids`, and its epoch.
     pub system_uids_source: Route,
     leases: lease::Leases,
-    /// Raised when a person's lists change, by the hash of their uid: what was asked before is void.
+    /// Cache versions, bucketed by uid hash. A version is incremented when a user's lists change, which invalidates the
+    /// cached contact checks.
     contact_versions: Vec<u32>,
-    /// Mail to this shard itself, handled within the turn.
+    /// Messages from this shard to itself. They are handled within the turn.
     pub loopback: VecDeque<ShardMsg>,
     pub run_queue: RunQueue,
+    /// Links to other nodes for Raft traffic.
     pub links: Links,
+    /// Links to other nodes for shard messages.
     pub shard_links: ShardLinks,
-    /// When credit that is owed to far shards leaves at the latest.
+    /// Deadline for returning pending credit to remote shards. `NEVER` if there is none.
     credit_flush_at: Instant,
-    /// Near mails since the last one that went through the codec.
+    /// Number of local shard messages since the last one that was passed through the codec.
     msgs_since_codec_check: u32,
-    /// Processes whose links were reset and are not open again, and until when they count as running.
+    /// Processes whose link was reset and has not reopened, with the time until which they still count as running.
     pub reconnecting_peers: BTreeMap<NodeId, (PeerProcess, Instant)>,
-    /// What the frame at hand holds; kept for its memory.
+    /// Reusable buffer for the items of a received peer frame.
     pub link_items: Vec<Item>,
+    /// Reusable buffer for the outputs of the links.
     link_out: Vec<link::Output>,
-    /// Outputs of the replica that is being stepped; kept for its memory.
+    /// Reusable buffer for the outputs of the Raft group that is being stepped.
     pub raft_out: VecDeque<crate::raft::group::Output>,
-    /// For election jitter.
+    /// Source of election timeout jitter.
     jitter: RngStream,
     /// Connections with frames to flush.
     pub dirty_conns: Vec<ConnId>,
-    /// Channels with events to append at the end of the turn.
+    /// Indexes of the channels with SENDs to append at the end of the turn.
     pub flush_channels: Vec<u32>,
     pub hook_sources: HookSources,
     last_hook_id: u64,
+    /// Outputs that the driver has not polled yet.
     out: VecDeque<Output>,
+    /// The writes of the current turn.
     batch: WriteBatch,
+    /// Whether `batch` must be synced to disk.
     batch_sync: bool,
     batch_waiters: Vec<PersistWaiter>,
+    /// Queries that have not been submitted yet, in the order of `load_waiters`.
     load_queries: Vec<Query>,
+    /// Waiters for `load_queries`, each with its number of queries.
     load_waiters: Vec<(LoadWaiter, usize)>,
     ops: Map<OpId, StoreOp>,
     loads_in_flight: usize,
-    /// With their bytes.
+    /// Writes in flight, oldest first, each with its size in bytes.
     persists_in_flight: VecDeque<(OpId, usize)>,
+    /// Total size of `persists_in_flight` in bytes.
     writing_bytes: usize,
-    /// Of messages that were taken and wait for the append before them.
+    /// Total size in bytes of the accepted messages that wait for their channel's previous append.
     pub ready_bytes: usize,
     next_op: u64,
     timers: BTreeSet<(Instant, Timer)>,
@@ -225,7 +252,7 @@ impl Ctx {
         ctx
     }
 
-    /// Whether this bug is planted: see [`crate::mutants`].
+    /// Returns whether `mutant` is enabled. See [`crate::mutants`].
     #[inline]
     #[must_use]
     #[allow(clippy::missing_const_for_fn, unused_variables, clippy::unused_self)]
@@ -236,38 +263,41 @@ impl Ctx {
         false
     }
 
-    /// What is right, unless this bug is planted: see [`crate::mutants`].
+    /// Returns `mutated` if `mutant` is enabled, and `correct` otherwise. See [`crate::mutants`].
     #[inline]
     pub fn mutate<T>(&self, mutant: Mutant, correct: T, mutated: T) -> T {
         if self.mutant(mutant) { mutated } else { correct }
     }
 
+    /// Returns the address of this shard.
     pub const fn me(&self) -> ShardAddr {
         self.me
     }
 
-    /// The address of somebody at this shard.
+    /// Returns the address of the connection, call or other entity `id` on this shard.
     pub const fn local_address<T>(&self, id: T) -> Address<T> {
         Address { shard: self.me, id }
     }
 
-    /// Where a key is at home.
+    /// Returns the slot that `key` hashes to, and its known leader.
     pub fn leader_for_key(&self, key: impl AsRef<[u8]>) -> SlotLeader {
         self.slot_leader(slot_of(key, self.config.slots))
     }
 
+    /// Returns the known leader of `slot`. The shard is `ShardAddr::NONE` if no leader is known.
     pub fn slot_leader(&self, slot: SlotId) -> SlotLeader {
         SlotLeader { slot, shard: self.routes.get(slot).leader }
     }
 
-    /// Milliseconds that rise always.
+    /// Returns a time in milliseconds that never decreases. Until the steady clock is loaded, returns the wall clock
+    /// time.
     pub fn steady_ms(&self) -> u64 {
         self.steady_clock.map_or(self.now.wall.0, |steady_clock| steady_clock.at(self.now.mono))
     }
 
-    // ---- what slots of other shards say of users
+    // ---- cached user data from other shards
 
-    /// Whether this is the server itself or a system account (semantics 1.11).
+    /// Returns whether `uid` is the built-in system user or a system account (semantics 1.11).
     pub fn is_system_uid(&self, uid: &str) -> bool {
         let is_listed = |uids: &[Text]| uids.binary_search_by(|u| (**u).cmp(uid)).is_ok();
         uid == crate::ids::channel::SYSTEM_UID
@@ -279,7 +309,10 @@ impl Ctx {
         hash as usize % limits::CONTACT_CACHE_VERSION_BUCKETS
     }
 
-    /// What was asked of a person's lists is void when this changes: they have changed, or news of that may have been missed.
+    /// Returns the cache version for contact checks against the lists of `uid`.
+    ///
+    /// The version changes when the lists change or an invalidation may have been missed. Results obtained under
+    /// another version are stale.
     pub fn contact_version(&self, uid: &str) -> u32 {
         let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         if self.config.is_standalone() {
@@ -289,7 +322,7 @@ impl Ctx {
         }
     }
 
-    /// A person's lists changed.
+    /// Invalidates the cached contact checks after the lists of `uid` have changed.
     pub fn invalidate_contacts(&mut self, uid: &str) {
         let version = &mut self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         *version = version.wrapping_add(1);
@@ -297,16 +330,17 @@ impl Ctx {
 
     // ---- replication
 
-    /// This process as a member of groups.
+    /// Returns the identity of this node in Raft groups.
     pub const fn replica(&self) -> Replica {
         Replica { node: self.config.node, store: self.store }
     }
 
+    /// Returns a random number for election timeout jitter.
     pub fn jitter(&mut self) -> u64 {
         self.jitter.u64()
     }
 
-    /// What all groups of a mode share.
+    /// Returns the base configuration for Raft groups of this mode.
     pub fn group_config(&self, mode: Mode) -> GroupConfig {
         let timing = Timing { quiesce_after: limits::QUIESCE_IDLE_TIMEOUT, ..Timing::default() };
         let tail_bytes = match mode {
@@ -327,7 +361,8 @@ impl Ctx {
         }
     }
 
-    /// A message of a replica to another one. It may be lost.
+    /// Sends a Raft message of a slot's group or, if `channel` (key, generation) is set, of a channel's group. The
+    /// message may be lost.
     pub fn send_raft(&mut self, slot: SlotId, channel: Option<(&ChannelKey, u64)>, envelope: Envelope) {
         let group = channel
             .map_or(Group::Slot(slot), |(channel, generation)| Group::Channel { channel: channel.clone(), generation });
@@ -350,12 +385,12 @@ impl Ctx {
         self.links.send(to.node, slot, Item::Report { channel: channel.clone(), generation, from, report });
     }
 
-    /// The process of a node to which a link is open.
+    /// Returns the process at `node` if a link to it is open.
     pub fn peer(&self, node: NodeId) -> Option<&PeerProcess> {
         self.links.process(node)
     }
 
-    /// Whether that process is this one, or one to which a link is open or is being opened anew.
+    /// Returns whether the given process is this process, is linked, or is reconnecting after a link reset.
     pub fn is_running(&self, replica: Replica, incarnation: Incarnation) -> bool {
         if replica == self.replica() {
             return incarnation == self.incarnation;
@@ -363,7 +398,7 @@ impl Ctx {
         self.live_peer(replica.node).is_some_and(|p| p.store == replica.store && p.incarnation == incarnation)
     }
 
-    /// What was said to peers since the last drain leaves, as far as there is credit.
+    /// Emits frames for the messages queued for peers, as far as link credit allows.
     pub fn flush_links(&mut self) {
         let mut out = core::mem::take(&mut self.link_out);
         self.links.flush(self.now.mono, &mut out);
@@ -384,7 +419,7 @@ impl Ctx {
         self.out.push_back(output);
     }
 
-    /// Has the shell call somebody outside.
+    /// Asks the driver to call a hook receiver. The result arrives as `Input::HookCompleted` with the returned ID.
     pub fn call_hook(&mut self, call: HookCall) -> HookId {
         self.last_hook_id += 1;
         let id = HookId(self.last_hook_id);
@@ -400,7 +435,7 @@ impl Ctx {
         if !self.halted {
             return self.out.pop_front();
         }
-        // After a failed write nothing but notes may leave: no promise can be kept.
+        // After a failed write, no ack can be trusted to be durable, so only observations are emitted.
         while let Some(output) = self.out.pop_front() {
             if matches!(output, Output::Observation(_)) {
                 return Some(output);
@@ -415,28 +450,30 @@ impl Ctx {
 
     // ---- writes
 
-    /// The batch being gathered; it leaves when outputs are drained.
+    /// Returns the current write batch. It is submitted when the outputs are drained.
     pub fn batch(&mut self) -> &mut WriteBatch {
         &mut self.batch
     }
 
-    /// Tells `waiter` when the current batch is durable.
+    /// Registers `waiter` to be notified when the current batch has been written. `PersistClass::Sync` makes the store
+    /// sync the whole batch.
     pub fn persist(&mut self, waiter: PersistWaiter, class: PersistClass) {
         self.batch_waiters.push(waiter);
         self.batch_sync |= class == PersistClass::Sync;
     }
 
-    /// Adds queries that are answered together, as one batch with everyone else's of this turn.
+    /// Queues `queries` for the store. They are batched with the other loads of this turn, and `waiter` receives their
+    /// results together.
     pub fn load(&mut self, waiter: LoadWaiter, queries: impl IntoIterator<Item = Query>) {
         let before = self.load_queries.len();
         self.load_queries.extend(queries);
         self.load_waiters.push((waiter, self.load_queries.len() - before));
     }
 
-    /// Sends what was gathered to the store: writes first, so that loads see them.
+    /// Submits the current write batch and the queued loads. The batch goes first, so that the loads see its writes.
     pub fn flush_store(&mut self) {
         if !self.batch.is_empty() {
-            // The next batch is likely to be as large.
+            // The next batch will probably have a similar size.
             let next = WriteBatch::with_capacity(self.batch.bytes().min(limits::BATCH_RESERVE_MAX));
             let batch = core::mem::replace(&mut self.batch, next);
             if self.mutant(Mutant::WaitersCompletedByPreviousBatch)
@@ -456,13 +493,13 @@ impl Ctx {
             self.writing_bytes += bytes;
             debug_assert!(
                 self.writing_bytes <= 4 * self.write_queue_bytes_max(),
-                "somebody writes and does not ask whether they may"
+                "write queue over its limit: a writer skipped the backpressure check"
             );
             self.push_output(Output::Start { op, effect: Effect::Persist { batch, class } });
         }
         while !self.load_waiters.is_empty() && self.loads_in_flight < self.config.page_sizes.loads as usize {
             let (mut waiter_count, mut query_count) = (0, 0);
-            // Look-ups of keys go by themselves: they need not wait for this turn's writes.
+            // Deduplication lookups get separate loads, because they do not need to wait for this turn's writes.
             let is_lookup = |w: &LoadWaiter| matches!(w, LoadWaiter::ChannelDedup(..));
             let lookups = is_lookup(&self.load_waiters[0].0);
             for (waiter, n) in &self.load_waiters {
@@ -492,7 +529,7 @@ impl Ctx {
         id
     }
 
-    /// Matches a completion with the operation it ends.
+    /// Finishes the storage operation `op` and returns its waiters with their results.
     pub fn complete_op(&mut self, op: OpId, completion: Completion) -> OpResult {
         match (self.ops.remove(&op), completion) {
             (Some(StoreOp::Persist(waiters)), Completion::Persisted(result)) => {
@@ -522,7 +559,7 @@ impl Ctx {
                 }
             }
             (unmatched, _) => {
-                // Answered twice, or with the wrong kind: the shell's error, harmless if dropped.
+                // The driver sent a duplicate completion or one of the wrong kind. It is safe to ignore.
                 if let Some(op_state) = unmatched {
                     self.ops.insert(op, op_state);
                 }
@@ -532,56 +569,62 @@ impl Ctx {
         }
     }
 
-    /// Something is being read.
+    /// Returns whether a load is in flight.
     pub const fn is_loading(&self) -> bool {
         self.loads_in_flight > 0
     }
 
-    /// More waits for the disk than may: nothing is taken that would add to it.
+    /// Returns whether the bytes waiting to be written exceed this shard's limit. If so, callers must not accept new
+    /// writes.
     pub fn is_write_queue_full(&self) -> bool {
         self.writing_bytes + self.batch.bytes() + self.ready_bytes > self.write_queue_bytes_max()
     }
 
-    /// Whether a follower has room for entries. Leaders commit without it, so nothing else keeps them from filling its memory or its disk.
-    /// Messages that wait here for a commit do not count: two leaders would wait for each other.
+    /// Returns whether a follower in `group` has capacity for more entries.
+    ///
+    /// A leader can commit without this follower, so this check is the only protection for the follower's memory and
+    /// disk. `ready_bytes` is not counted: those messages wait for a commit, so two leaders could deadlock.
     pub fn can_accept_entries(&self, group: &crate::link::Group) -> bool {
-        // What was accepted before space ran low still has to be committed, and slots have to go on.
+        // With low disk space, channels get a limited budget so that already accepted messages can commit. Slots must
+        // keep working and are exempt.
         let shard_budget = limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards);
         let used_up = self.space_low && self.counters.persisted_bytes - self.persisted_at_low_space > shard_budget;
         let is_slot = matches!(group, crate::link::Group::Slot(_));
         self.writing_bytes + self.batch.bytes() <= self.write_queue_bytes_max() && (is_slot || !used_up)
     }
 
-    /// Space on the disk has run low, or there is enough again.
+    /// Records whether disk space is low.
     pub const fn set_space_low(&mut self, low: bool) {
         if !core::mem::replace(&mut self.space_low, low) {
             self.persisted_at_low_space = self.counters.persisted_bytes;
         }
     }
 
-    /// This shard's part.
+    /// Returns this shard's part of the node's write queue limit, in bytes.
     fn write_queue_bytes_max(&self) -> usize {
         limits::WRITE_QUEUE_BYTES_MAX / usize::from(self.config.shards)
     }
 
-    /// Nothing waits for the store.
+    /// Returns whether no write is in flight or waiting in the current batch.
     pub fn is_store_idle(&self) -> bool {
         self.persists_in_flight.is_empty() && self.batch.is_empty()
     }
 
-    /// What the next effect will be called.
+    /// Returns the ID that the next storage operation will get.
     pub const fn next_op(&self) -> OpId {
         OpId(self.next_op)
     }
 
-    /// Every write that began before this effect is done.
+    /// Returns whether all writes that started before `op` have completed.
     pub fn has_written_before(&self, op: OpId) -> bool {
         self.persists_in_flight.front().is_none_or(|(oldest, _)| oldest.0 >= op.0)
     }
 
     // ---- timers
 
-    /// Moves a timer: `armed` is where the machine remembers its current instant (`NEVER` = not armed).
+    /// Sets `timer` to fire at `at`, or cancels it if `at` is `NEVER`.
+    ///
+    /// `armed` is the caller's record of the timer's current deadline (`NEVER` if not armed). This function updates it.
     pub fn arm(&mut self, timer: Timer, armed: &mut Instant, at: Instant) {
         if *armed == at {
             return;
@@ -595,6 +638,7 @@ impl Ctx {
         }
     }
 
+    /// Returns the earliest deadline of all timers and links, and its kind.
     pub fn next_timeout(&self) -> Option<(Instant, TimerKind)> {
         let timer = self.timers.first().map(|(at, t)| (*at, t.kind()));
         let link = self.links.deadline().min(self.shard_links.deadline()).min(self.credit_flush_at).max(self.now.mono);
@@ -605,7 +649,7 @@ impl Ctx {
         }
     }
 
-    /// The next timer that is due, removed.
+    /// Removes and returns the earliest timer if it is due.
     pub fn pop_due_timer(&mut self) -> Option<Timer> {
         let (at, _) = *self.timers.first()?;
         (at <= self.now.mono).then(|| self.timers.pop_first().map(|(_, t)| t))?

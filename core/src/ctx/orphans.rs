@@ -1,4 +1,4 @@
-//! SENDs whose connection has ended (semantics 4.4.7).
+//! Preserves message order for *orphans*: buffered SENDs whose connection has closed (semantics 4.4.7).
 
 use crate::ids::ConnId;
 use crate::limits;
@@ -7,34 +7,41 @@ use crate::shard_msg::SendEvent;
 use crate::time::Instant;
 use wukong_proto::Text;
 
-/// A client whose connection has ended hears of no failure, and sends all that is unanswered again, in order. So what that connection
-/// left behind a SEND that failed is given up: it would be stored ahead of it.
+/// Recently closed connections and recently failed SENDs.
 ///
-/// Each entry has the time at which all SENDs that had been read by then are overdue. There is at most one for each SEND that was kept
-/// within two such spans, so the limits of those bound these.
+/// A client whose connection has closed does not learn that a SEND failed. It reconnects and resends all unacked
+/// messages in order. Buffered SENDs of the closed connection that follow a failed SEND are therefore abandoned.
+/// Otherwise they would be stored before the failed one.
+///
+/// An entry expires when all SENDs that had been read at its creation have timed out. There is at most one entry for
+/// each SEND buffered during two `SEND_TIMEOUT` periods, so the limits on buffered SENDs also bound these maps.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orphans {
+    /// Connections that closed with unacked SENDs, and the expiry time of each entry.
     closed_conns: BTreeMap<ConnId, Instant>,
-    /// With the id of the first SEND to a channel that failed. A shard's ids ascend as it reads.
+    /// The message ID of the first failed SEND and the entry's expiry time, by (connection, channel ID, channel type).
+    /// A shard's message IDs increase in the order in which it reads SENDs.
     failed_sends: BTreeMap<(ConnId, Text, u8), (i64, Instant)>,
-    /// Of the last failure.
+    /// Expiry time of the most recent failure.
     expires_at: Instant,
+    /// Earliest time of the next sweep.
     sweep_at: Instant,
 }
 
-/// The channel as the sender named it: a SEND may fail before its chain has found the stored name.
+/// Returns the key for `failed_sends`. It uses the channel ID as the client sent it, because a SEND can fail before the
+/// handler chain has resolved the stored channel key.
 fn key(event: &SendEvent) -> (ConnId, Text, u8) {
     (event.conn.id, event.channel_id.detached(), event.channel_type)
 }
 
 impl Orphans {
-    /// The connection has ended with SENDs unanswered.
+    /// Records that a connection closed with unacked SENDs.
     pub fn on_conn_closed(&mut self, now: Instant, conn: ConnId) {
         self.sweep(now);
         self.closed_conns.insert(conn, now + limits::SEND_TIMEOUT);
     }
 
-    /// The SEND failed, and may succeed when it comes again.
+    /// Records a failed SEND that may succeed when the client resends it. SENDs from API calls are ignored.
     pub fn on_send_failed(&mut self, now: Instant, event: &SendEvent) {
         if event.conn.id.call().is_some() {
             return;
@@ -46,12 +53,13 @@ impl Orphans {
         *existing = if existing.1 > now { (existing.0.min(new.0), new.1) } else { new };
     }
 
-    /// False: [`Self::would_overtake`] holds of no SEND.
+    /// A cheap precheck: if this returns `false`, [`Self::would_overtake`] is `false` for every SEND.
     pub fn may_overtake(&self, now: Instant) -> bool {
         now < self.expires_at && !self.closed_conns.is_empty()
     }
 
-    /// Whether it was read behind a SEND that failed and before that did, on a connection that has ended.
+    /// Returns whether `event` belongs to a closed connection, follows a failed SEND to the same channel, and was read
+    /// before that SEND failed.
     pub fn would_overtake(&self, event: &SendEvent) -> bool {
         let is_after_failure = |(first_failed_id, expires_at): &(i64, Instant)| {
             *first_failed_id < event.message_id && event.deadline <= *expires_at
@@ -60,7 +68,7 @@ impl Orphans {
             && self.failed_sends.get(&key(event)).is_some_and(is_after_failure)
     }
 
-    /// Forgets what is overdue, now and then.
+    /// Removes expired entries, at most once per `SEND_TIMEOUT`.
     pub fn sweep(&mut self, now: Instant) {
         if now >= self.sweep_at {
             self.sweep_at = now + limits::SEND_TIMEOUT;

@@ -1,5 +1,7 @@
-//! Questions to the leaders of slots, at the shard that asks (cluster-and-raft 4.24). It keeps each until the asking machine has its one
-//! answer: the leader's, or a refusal of the same kind.
+//! Sends requests to slot leaders, and retries them when the leader changes (cluster-and-raft 4.24).
+//!
+//! The requesting state machine gets exactly one response: either the leader's, or a locally generated refusal of the
+//! same response type.
 
 use super::{Ctx, Timer};
 use crate::api::RetryPolicy;
@@ -15,46 +17,55 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Each has a queue of its own: calls wait for the questions that they ask, and reads need not wait for writes.
+/// Selects one of a slot's request queues. The queues are separate because API calls wait for requests that they issue
+/// themselves, and reads should not wait for writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RequestClass {
+    /// Forwarded API calls.
     Calls,
+    /// Requests that must be retried in order or must not be retried.
     Ordered,
+    /// Requests that may be retried in any order.
     Unordered,
 }
 
 type QueueKey = (SlotId, RequestClass);
 
+/// A request that has no response yet.
 #[derive(Clone, Debug)]
 struct PendingRequest {
     queue_key: QueueKey,
     request: ShardRequest,
     deadline: Instant,
+    /// Number of times that the request has been sent.
     attempt: u32,
-    /// Refusals that named another leader.
+    /// Number of rejections that redirected the request to another leader.
     redirects: u32,
-    /// Nobody knows what became of an earlier attempt.
+    /// Whether an earlier attempt had an unknown outcome, so that it may have taken effect.
     outcome_unknown: bool,
 }
 
-/// Questions of one class to one slot, by their numbers. All that are sent went by one route, so none overtakes another.
+/// The requests of one class for one slot, by request number. All requests in flight use the same route, so they cannot
+/// be reordered.
 #[derive(Clone, Debug, Default)]
 struct RequestQueue {
     waiting: BTreeSet<u64>,
     sent: BTreeSet<u64>,
     route: Route,
-    /// Its leader said that it does not serve.
+    /// Whether the leader in `route` has responded that it does not serve the slot.
     rejected: bool,
-    /// Whom it named instead. That is hearsay, and stays out of the table of routes.
+    /// The leader that the last redirect named. This is second-hand information, so it is not added to the routing
+    /// table.
     redirect_hint: Route,
-    /// The route is not the slot's any more: until when its leader may still say what became of writes.
+    /// After a route change, the time until which the previous leader may still report the outcome of writes. `None`
+    /// while `route` is current.
     grace_deadline: Option<Instant>,
 }
 
-/// See the module.
+/// The leader requests of a shard that have no response yet.
 #[derive(Clone, Debug)]
 pub struct OutboundRequests {
-    /// In the order of their deadlines.
+    /// Requests by number, which is also the order of their deadlines.
     pending: BTreeMap<u64, PendingRequest>,
     queues: BTreeMap<QueueKey, RequestQueue>,
     call_count: usize,
@@ -75,11 +86,12 @@ impl Default for OutboundRequests {
 }
 
 impl OutboundRequests {
-    /// Calls that were handed to this shard, and wait for the leaders of their slots.
+    /// Returns the number of API calls received by this shard that wait for a response from a slot leader.
     pub const fn call_count(&self) -> usize {
         self.call_count
     }
 
+    /// Returns the named in-flight counters of outbound requests.
     pub fn in_flight(&self) -> [(&'static str, usize); 3] {
         [
             ("outbound leader requests", self.pending.len()),
@@ -97,7 +109,7 @@ impl OutboundRequests {
         Some(pending)
     }
 
-    /// It waits to be sent again, in its old place.
+    /// Marks a request as waiting again. It retains its original position in the queue.
     fn requeue(&mut self, number: u64) -> Option<(&mut PendingRequest, &mut RequestQueue)> {
         let pending = self.pending.get_mut(&number)?;
         let queue = self.queues.get_mut(&pending.queue_key)?;
@@ -112,14 +124,14 @@ impl OutboundRequests {
 }
 
 impl Ctx {
-    /// Asks the leader of the slot in which the thing in question is at home. Exactly one answer comes, if need be a refusal.
+    /// Sends `request` to the leader of a slot. The caller gets exactly one response, which may be a refusal.
     pub fn send_to_leader(&mut self, leader: SlotLeader, mut request: ShardRequest) {
         debug_assert!(
             request.reply_to_mut().is_some(),
-            "a question to a leader has its lines in shard_msg/leader_request.rs"
+            "request type is not listed as a leader request in shard_msg/leader_request.rs"
         );
         if self.config.is_standalone() {
-            // No mail is lost and no slot moves: there is nothing to keep it for.
+            // In standalone mode, messages are never lost and leaders never change, so no tracking is needed.
             return self.send_request(leader.shard, request);
         }
         let outbound = &mut self.outbound_requests;
@@ -146,7 +158,7 @@ impl Ctx {
         self.advance_queue(queue_key);
     }
 
-    /// Sends what waits, as far as it can be.
+    /// Sends as many of the queue's waiting requests as possible, and removes the queue if it is empty.
     fn advance_queue(&mut self, key: QueueKey) {
         self.update_queue_route(key);
         while let Some(queue) = self.outbound_requests.queues.get_mut(&key) {
@@ -174,7 +186,7 @@ impl Ctx {
         }
     }
 
-    /// A queue takes the slot's newest route once nothing is under way on the old one.
+    /// Switches the queue to the slot's newest route once no request is in flight on the old route.
     fn update_queue_route(&mut self, key: QueueKey) {
         let Some(queue) = self.outbound_requests.queues.get(&key) else { return };
         let (known_route, redirect_hint) = (self.routes.get(key.0), queue.redirect_hint);
@@ -208,7 +220,7 @@ impl Ctx {
     fn send_request_attempt(&mut self, number: u64, route: Route) {
         let is_remote = !self.is_local(route.leader);
         let Some(pending) = self.outbound_requests.pending.get_mut(&number) else { return };
-        assert!(pending.redirects <= limits::LEADER_REDIRECTS_MAX, "a question follows a bounded number of hints");
+        assert!(pending.redirects <= limits::LEADER_REDIRECTS_MAX, "leader request exceeded the redirect limit");
         self.counters.leader_requests_retried += u64::from(pending.attempt > 0);
         self.counters.leader_requests_forwarded += u64::from(is_remote);
         self.counters.calls_forwarded += u64::from(is_remote && pending.request.is_call());
@@ -219,7 +231,8 @@ impl Ctx {
         self.send_msg(route.leader, ShardMsg::LeaderRequest(Box::new(leader_request)));
     }
 
-    /// Nobody will say what became of it.
+    /// Handles an attempt that will get no response. The request is retried if its policy allows that, and fails
+    /// otherwise.
     fn on_attempt_lost(&mut self, number: u64) {
         if self.mutant(Mutant::LeaderRequestLost) {
             self.outbound_requests.remove(number);
@@ -233,6 +246,7 @@ impl Ctx {
         }
     }
 
+    /// Fails a request: with `Timeout` if it may have taken effect, and with `Busy` otherwise.
     fn abandon_request(&mut self, number: u64) {
         if let Some(pending) = self.outbound_requests.remove(number) {
             self.refuse_request(
@@ -248,11 +262,13 @@ impl Ctx {
         self.loopback.extend(request.into_refusal(refusal).map(ShardMsg::Response));
     }
 
-    /// A leader said what became of a question. Returns the answer for the asking machine, if this is it.
+    /// Handles a leader's response. Returns the response for the requesting state machine, or `None` if the response is
+    /// stale or a rejection.
     pub fn on_leader_response(&mut self, from: ShardAddr, leader_response: LeaderResponse) -> Option<ShardResponse> {
         let RequestId { number, attempt } = leader_response.id;
         let key = self.outbound_requests.pending.get(&number)?.queue_key;
-        // A leader that resigns says so before its machines refuse their reads: these go to the next one instead.
+        // A resigning leader announces its resignation before its state machines reject pending reads. Updating the
+        // route first sends those reads to the next leader instead of failing them.
         self.advance_queue(key);
         let pending = self.outbound_requests.pending.get(&number).filter(|pending| pending.attempt == attempt)?;
         self.outbound_requests
@@ -299,7 +315,7 @@ impl Ctx {
                 self.counters.leader_requests_without_leader += 1;
                 queue.rejected = true;
             }
-            // Not asked again: what was sent behind it may have been taken.
+            // Do not retry: later requests in the queue may already have been accepted.
             RejectReason::Busy | RejectReason::Unknown => {
                 pending.outcome_unknown |= reason == RejectReason::Unknown;
                 self.abandon_request(number);
@@ -307,14 +323,15 @@ impl Ctx {
         }
     }
 
-    /// Routes have changed.
+    /// Updates all queues after a route change.
     pub fn reroute_requests(&mut self) {
         for key in self.outbound_requests.queues.keys().copied().collect::<Vec<_>>() {
             self.advance_queue(key);
         }
     }
 
-    /// No answer of this process comes any more, and none reaches it. Its routes are vacated.
+    /// Drops the inbound requests from `process` and treats the attempts in flight to it as lost. The caller has
+    /// already cleared the routes to that process.
     pub fn on_requests_link_down(&mut self, process: ShardAddr) {
         self.inbound_requests.on_link_down(process);
         for number in self.outbound_requests.find_sent(|queue| queue.route.leader.is_same_process(process)) {
@@ -323,7 +340,7 @@ impl Ctx {
         self.reroute_requests();
     }
 
-    /// Deadlines of questions, asked and taken, and of former leaders.
+    /// Handles the deadlines of outbound and inbound requests, and the grace periods for previous leaders.
     pub fn on_requests_timer(&mut self) {
         let now = self.now.mono;
         self.outbound_requests.timer_at = Instant::NEVER;

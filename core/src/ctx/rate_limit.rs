@@ -1,5 +1,7 @@
-//! The account of what somebody has sent, at the rates of a user. The user's authority keeps one for all their connections
-//! ([`crate::user::pace`]), and a connection one for itself while that authority is another shard.
+//! The rate limiter for the messages, bytes and new chats of a user.
+//!
+//! The user authority has one limiter for all connections of a user (see `user/rate_limit.rs`). A connection also has
+//! its own limiter while the user authority is on another shard.
 
 use super::Ctx;
 use crate::config::UserLimits;
@@ -11,13 +13,17 @@ use crate::time::Instant;
 use core::time::Duration;
 use wukong_proto::Text;
 
-/// The limits of a user, as what each costs: one second divided by the rate.
+/// A user's rate limits, expressed as the time that each unit costs (one second divided by the rate). A cost of 0 means
+/// unlimited.
 #[derive(Clone, Copy, Debug)]
 pub struct Quota {
+    /// Cost of one message in nanoseconds.
     message_ns: u64,
-    /// Picoseconds: a byte may cost less than a nanosecond.
+    /// Cost of one byte in picoseconds, because it can be less than a nanosecond.
     byte_ps: u64,
+    /// Cost of one new chat in nanoseconds.
     new_chat_ns: u64,
+    /// How far usage may run ahead of the current time before the user is throttled.
     burst: Duration,
 }
 
@@ -33,7 +39,9 @@ impl From<UserLimits> for Quota {
     }
 }
 
-/// Until when what a user did is paid for, at the rates they have. The burst is how far that may lie ahead.
+/// Three token buckets, each stored as the time at which it is full again.
+///
+/// Usage moves that time forward by its cost. The user is throttled while the time is more than `Quota::burst` ahead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RateLimiter {
     messages: Instant,
@@ -42,26 +50,30 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
+    /// Returns the time at which all buckets are full again.
     pub fn refilled_at(self) -> Instant {
         self.messages.max(self.bytes).max(self.new_chats)
     }
 
+    /// Charges `count` messages with a total size of `bytes`.
     pub fn add_messages(&mut self, now: Instant, quota: Quota, count: u32, bytes: u32) {
         self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns * u64::from(count)));
         let cost = u64::from(bytes).saturating_mul(quota.byte_ps) / 1_000;
         self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
     }
 
+    /// Charges the fan-out to `count` recipients as one message per `RECIPIENTS_PER_RATE_UNIT` recipients.
     pub fn add_recipients(&mut self, now: Instant, quota: Quota, count: u32) {
         let messages = u64::from(count / limits::RECIPIENTS_PER_RATE_UNIT);
         self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns.saturating_mul(messages)));
     }
 
+    /// Charges one new chat.
     pub fn add_new_chat(&mut self, now: Instant, quota: Quota) {
         self.new_chats = Instant(self.new_chats.max(now).0.saturating_add(quota.new_chat_ns));
     }
 
-    /// When they are within the burst again, if they are not now.
+    /// Returns the time at which usage is back within the burst allowance, or `None` if it is within the allowance now.
     pub fn throttled_until(self, now: Instant, quota: Quota) -> Option<Instant> {
         let until = self.refilled_at() - quota.burst;
         (until > now).then_some(until)
@@ -69,7 +81,7 @@ impl RateLimiter {
 }
 
 impl Ctx {
-    /// Tells the owner of a connection to decode nothing until then.
+    /// Notifies the owner of `conn` to stop decoding its frames until `until`. System accounts are never throttled.
     pub fn throttle(&mut self, uid: &Text, conn: ConnRef, until: Instant) {
         if self.mutant(Mutant::RateLimitIgnored) {
             return;

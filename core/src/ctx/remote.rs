@@ -1,4 +1,4 @@
-//! Mail to and from other processes passes here, between the machines and the links.
+//! Passes shard messages between the state machines and the links to other nodes, and validates received messages.
 
 use super::Ctx;
 use crate::ids::{Incarnation, NodeId, PeerProcess, ShardAddr};
@@ -24,7 +24,10 @@ impl Ctx {
         self.shard_links.send(to, msg);
     }
 
-    /// The mail that a frame brings, and its sender.
+    /// Handles a shard message frame from `node`, and returns the sender and the decoded messages.
+    ///
+    /// Returns `None` if the frame does not complete a batch. An unreadable or invalid batch also gives `None` and
+    /// fails the link.
     pub fn receive_remote(&mut self, node: NodeId, frame: &Bytes) -> Option<(ShardAddr, Vec<ShardMsg>)> {
         if self.mutant(Mutant::FragmentLost) {
             self.shard_links.discard_fragments();
@@ -42,7 +45,8 @@ impl Ctx {
             }
         }
         if self.config.trace_shard_msgs {
-            // On the sender's clock, as its checksum was made.
+            // Decode again without clock conversion, because the sender computed the checksum with its own clock
+            // values.
             for msg in decode(&batch, Clocks::default()).unwrap_or_default() {
                 self.out.extend(
                     self.trace_msg(from, self.me, &msg)
@@ -53,7 +57,8 @@ impl Ctx {
         Some((from, msgs))
     }
 
-    /// With the bundle of this mail alone, of which the checksum is.
+    /// Returns the trace record for `msg` and the single-message batch that its checksum covers. Returns `None` if
+    /// tracing is off or there is no link.
     fn trace_msg(&self, from: ShardAddr, to: ShardAddr, msg: &ShardMsg) -> Option<(ShardMsgTrace, Vec<u8>)> {
         if !self.config.trace_shard_msgs {
             return None;
@@ -63,17 +68,17 @@ impl Ctx {
         Some((ShardMsgTrace { from, to, link, checksum: crc32fast::hash(&batch) }, batch))
     }
 
-    /// See `ShardConfig::shard_msg_encode_every`.
+    /// Encodes and decodes every n-th local message to test the codec. See `ShardConfig::shard_msg_encode_every`.
     #[cold]
     pub(super) fn sample_codec_round_trip(&mut self, msg: &mut ShardMsg) {
         self.msgs_since_codec_check = (self.msgs_since_codec_check + 1) % self.config.shard_msg_encode_every;
         if self.msgs_since_codec_check == 0 {
             let decoded = decode(Batch::from_msg(msg.clone()).bytes(), Clocks::default());
-            *msg = decoded.ok().and_then(|mut msgs| msgs.pop()).expect("the codec reads what it wrote");
+            *msg = decoded.ok().and_then(|mut msgs| msgs.pop()).expect("shard message must decode after encoding");
         }
     }
 
-    /// The shell ends these links, and then tells all shards at both ends.
+    /// Asks the driver to reset the failed links. The driver then notifies all shards on both nodes.
     pub(super) fn reset_failed_links(&mut self) {
         while let Some((process, fault)) = self.shard_links.take_failed() {
             self.observe(Observation::ShardLinkFailed { node: process.node(), fault });
@@ -81,14 +86,15 @@ impl Ctx {
         }
     }
 
-    /// The link to this process is about to end, and both ends have agreed on that.
+    /// Records that both nodes agreed to reset their link. The peer process still counts as running for
+    /// `LINK_RESET_GRACE`.
     pub fn expect_reconnect(&mut self, node: NodeId, incarnation: Incarnation) {
         if let Some(process) = self.peer(node).filter(|process| process.incarnation == incarnation) {
             self.reconnecting_peers.insert(node, (*process, self.now.mono + limits::LINK_RESET_GRACE));
         }
     }
 
-    /// The process of a node that is linked, or whose link was reset a moment ago.
+    /// Returns the process at `node` if it is linked or its link was reset within the grace period.
     pub(super) fn live_peer(&self, node: NodeId) -> Option<&PeerProcess> {
         let reconnecting = || self.reconnecting_peers.get(&node).filter(|(_, deadline)| self.now.mono < *deadline);
         self.peer(node).or_else(|| reconnecting().map(|(process, _)| process))

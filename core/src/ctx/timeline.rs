@@ -1,4 +1,5 @@
-//! How machines write to the trail and the meters. Without a trail no step is even put together.
+//! Helpers that record timeline steps and histogram samples. Steps are not even constructed when the timeline is
+//! disabled.
 
 use super::Ctx;
 use crate::api::hooks::HookItem;
@@ -11,12 +12,13 @@ use crate::store::Record;
 use crate::timeline::{HookOutcome, Snippet, StepKind, TimelineStep};
 use wukong_proto::{ReasonCode, Text};
 
-/// A step of this message.
+/// Returns `step` with the message ID and `client_msg_no` of `record`.
 fn with_message<'a>(record: &'a Record, step: TimelineStep<'a>) -> TimelineStep<'a> {
     TimelineStep { message_id: record.message_id, client_msg_no: Snippet::from(&record.client_msg_no), ..step }
 }
 
 impl Ctx {
+    /// Records the result of `step`, which is called only if the timeline is enabled.
     #[inline]
     pub fn record_step<'a>(&mut self, step: impl FnOnce() -> TimelineStep<'a>) {
         if self.timeline.is_enabled() {
@@ -24,7 +26,7 @@ impl Ctx {
         }
     }
 
-    /// A step of a message on its way to recipients. Events leave none.
+    /// Records a step in the delivery of a message. Deliveries of message events are not recorded.
     #[inline]
     pub fn record_delivery_step<'a>(&mut self, delivery: &'a Delivery, step: impl FnOnce() -> TimelineStep<'a>) {
         let (now, timeout) = (self.now.mono, self.config.timeouts.send);
@@ -37,6 +39,7 @@ impl Ctx {
         }
     }
 
+    /// Records that a message was stored.
     pub fn record_stored_step(&mut self, delivery: &Delivery) {
         let Delivery { channel, record, .. } = delivery;
         let kind =
@@ -44,7 +47,9 @@ impl Ctx {
         self.record_delivery_step(delivery, || TimelineStep::for_user(&record.from_uid, kind()));
     }
 
-    /// The message that was given `ack_id` is answered. `after_us`: to a client, after this time.
+    /// Records the ack for the SEND that was assigned the message ID `ack_id`.
+    ///
+    /// `since_send_us` is the SENDACK latency in microseconds, or `None` if the ack does not go to a client.
     pub fn record_send_ack(
         &mut self,
         ack_id: i64,
@@ -60,7 +65,10 @@ impl Ctx {
         self.record_step(|| TimelineStep { message_id: ack_id, since_send_us, ..TimelineStep::new(kind) });
     }
 
-    /// A push was for so many `recipients`, of whom so many are `online`. The `others` are looked for only in a short list.
+    /// Records the offline recipients of a push that has `recipients` recipients, `online` of them online.
+    ///
+    /// `offline_uids` is iterated only for up to `TIMELINE_OFFLINE_UIDS_MAX` recipients. Larger pushes record only a
+    /// count.
     pub fn record_offline_steps<'a>(
         &mut self,
         deliveries: &Deliveries,
@@ -83,7 +91,7 @@ impl Ctx {
         }
     }
 
-    /// What became of these items of a feed, as far as they are about messages.
+    /// Records the outcome of a hook call for each item that refers to a message.
     pub fn record_hook_steps<'a>(
         &mut self,
         feed: Feed,

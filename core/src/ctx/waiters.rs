@@ -1,4 +1,5 @@
-//! Names of the machines that wait: for the store, for their turn, for a time.
+//! Keys that identify a state machine that waits for the store, for its turn to run, or for a timer. `shard.rs` uses
+//! them to call the right handler.
 
 use crate::config::TimerKind;
 use crate::ids::{ConnId, ConnRef, Feed, ShardAddr, SlotId};
@@ -6,118 +7,138 @@ use crate::raft::journal::WriteToken;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
 
-/// Who is told when a batch is durable. A machine's batches complete in the order in which it asked.
+/// Identifies the state machine to notify when a write batch has been written. The writes of one state machine complete
+/// in the order in which they were requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistWaiter {
-    /// A write of the slot's group.
+    /// A write of a slot's Raft group: (slot, write token).
     SlotGroup(u16, WriteToken),
-    /// Rows a slot machine applied.
+    /// The rows written by applying entries of this slot.
     SlotApplied(u16),
-    /// A chunk of a slot's snapshot was put aside: the snapshot's id, and whether it is whole now.
+    /// A staged chunk of a slot snapshot: (slot, snapshot ID, whether it is the last chunk).
     SlotChunk(u16, u64, bool),
-    /// Rows of a snapshot were put in place.
+    /// A page of staged snapshot rows, moved into the tables of this slot.
     SlotRestored(u16),
-    /// Nobody: only the sync matters.
+    /// No state machine is notified. Only the write or sync itself matters.
     SyncOnly,
-    /// A write of the channel's group: index of the channel, and number of its replica.
+    /// A write of a channel's Raft group: (channel index, replica instance, write token).
     ChannelGroup(u32, u64, WriteToken),
+    /// The reservation of a block of message IDs.
     IdBlock,
 }
 
-/// Who asked a load.
+/// Identifies the state machine that receives the results of a load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadWaiter {
+    /// The rows that this slot reads at startup.
     SlotBoot(u16),
-    /// Entries that are not applied, from this index on.
+    /// Log entries that are not applied yet: (slot, first index).
     SlotEntries(u16, u64),
-    /// A page of dirty channels, after this key.
+    /// A page of dirty channels: (slot, key after which the page starts).
     SlotDirty(u16, Option<Bytes>),
-    /// The same for the slot's leader, which is that shard of another node.
+    /// A page of dirty channels for a slot leader on another node: (leader, slot).
     DirtyForLeader(ShardAddr, SlotId),
-    /// What the slot owes to users.
+    /// A page of the outbox of this slot.
     SlotOutbox(u16),
-    /// Lists of the slot that came to their end; then rows of one, by its generation.
+    /// A page of the obsolete lists of this slot.
     ObsoleteLists(u16),
+    /// Rows of one obsolete list: (slot, generation of the list).
     ObsoleteListRows(u16, u64),
-    /// The system accounts.
+    /// A page of the system accounts.
     SystemAccounts,
-    /// The state of the cluster.
+    /// The stored cluster state.
     Cluster,
-    /// Entries for a follower: the group's number of the request.
+    /// Slot log entries for a follower: (slot, the Raft group's request number).
     SlotLog(u16, u64),
-    /// Rows that queued slot commands read.
+    /// Rows that queued slot commands need: (slot, load ID).
     SlotRows(u16, u64),
-    /// A page of the snapshot that a slot sends: the snapshot's id, and the offset of the chunk.
+    /// A page of an outgoing slot snapshot: (slot, snapshot ID, chunk offset).
     SlotSnapshot(u16, u64, u64),
-    /// Rows of a snapshot that wait aside.
+    /// Staged snapshot rows of this slot.
     SlotStagedRows(u16),
-    /// A device row for a CONNECT or an API call: user machine's ticket.
+    /// The rows needed to authenticate a login, by login ID.
     UserAuth(u64),
-    /// The record of a user whose connection asks for their send ban.
+    /// A user's record, to look up the send ban for this connection.
     UserRecord(ConnRef),
-    /// Index and activation of the channel.
+    /// A channel's head row: (channel index, activation).
     ChannelHead(u32, u64),
-    /// What the slot's tables say of it.
+    /// A channel's rows in the slot tables: (channel index, activation).
     ChannelMetadata(u32, u64),
+    /// The log rows needed to activate a channel: (channel index, activation).
     ChannelLog(u32, u64),
-    /// What recipients may lack: index of the channel, and number of its replica.
+    /// A page of a channel's redelivery backlog: (channel index, replica instance).
     ChannelRedelivery(u32, u64),
-    /// The same, and the group's number of the request: entries for a follower.
+    /// Channel log entries for a follower: (channel index, replica instance, the Raft group's request number).
     ChannelEntries(u32, u64, u64),
-    /// What a slot lacks: index of the channel, and the ticket of the read.
+    /// Messages whose push a slot has missed: (channel index, load ID).
     ChannelMissedPushes(u32, u64),
-    /// Index and activation of the channel, and its number of the load.
+    /// Deduplication lookups: (channel index, activation, load ID).
     ChannelDedup(u32, u64, u64),
-    /// Logs that belong to nobody any more; then rows of one, by its number.
+    /// A page of the list of obsolete channel logs.
     ObsoleteLogs,
+    /// Rows of one obsolete channel log: (slot, channel number).
     ObsoleteLogRows(u16, u64),
-    /// Logs with deleted messages; then rows of one, by its generation.
+    /// A page of the list of logs with deleted messages.
     Prune,
+    /// Rows needed to prune one log: (slot, generation).
     PruneRows(SlotId, u64),
-    /// Head rows that are compared: the number of the read.
+    /// Head rows for an anti-entropy scan, by load ID.
     AntiEntropy(u64),
+    /// Rows for a channel read, by read ID.
     Read(u64),
-    /// Head rows that another node asked for.
+    /// Head rows that another node has requested, by load ID.
     Heads(u64),
-    /// A page of a feed's rows of this table.
+    /// A page of a feed's rows: (feed, table ID).
     Feed(Feed, u8),
-    /// Rows of a call.
+    /// Rows for the API call with this number.
     Call(u64),
-    /// Who may do what in a channel: its index and activation.
+    /// The send permissions of a channel: (channel index, activation).
     ChannelSenders(u32, u64),
-    /// A page of its members: its index, and the number of the read.
+    /// A page of a channel's members: (channel index, load ID).
     ChannelMembers(u32, u64),
-    /// What a person's lists say of a sender: the number of the question.
+    /// A user's list entries about a sender, by load ID.
     ContactCheck(u64),
+    /// The stored state of the message ID allocator.
     IdBlock,
-    /// The newest message id of each slot, because that row is damaged.
+    /// The newest message ID of each slot. Loaded when the stored ID block is corrupt.
     NewestMessageIds,
 }
 
-/// A machine that has something to do.
+/// Identifies a state machine in the run queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RunKey {
+    /// A connection with input to process.
     Conn(ConnId),
-    /// Its SENDs that wait.
+    /// The waiting SENDs of a connection.
     Sends(ConnId),
+    /// The channel with this index.
     Channel(u32),
-    /// The credit it waited for came.
+    /// The channel with this index, after the credit that it waited for has arrived.
     ChannelCredit(u32),
+    /// The push queue with this index.
     PushQueue(u32),
-    /// In a cluster: the push queue for an owner; pushes of other nodes; those that waited for a roll call; those of no channel.
+    /// The push queue for this owner shard (cluster only).
     OwnerQueue(ShardAddr),
+    /// The relay for pushes from other nodes (cluster only).
     Relay,
+    /// Pushes that waited for a presence resync (cluster only).
     ParkedPushes,
+    /// Unsent pushes without a channel (cluster only).
     PushesWithoutChannel,
-    /// A series of SENDs whose repeats need message ids.
+    /// The send window with this ID, whose retries need new message IDs.
     RetryMessageIds(u64),
+    /// The hook feeds.
     Feeds,
+    /// Retransmission of unacked RECVs.
     RecvRetry,
+    /// The presence state of the slots that this shard leads.
     SlotPresence,
 }
 
-/// Machines that have something to do, first come, first served. Push queues stand apart and take turns with all others: whoever sends
-/// while a long fan-out is under way waits for one push queue at a time, not for all of them.
+/// FIFO queue of the state machines that are ready to run.
+///
+/// Push queues have a separate FIFO, and the two FIFOs alternate. During a large fan-out, a sender therefore waits for
+/// one push queue at a time instead of all of them.
 #[derive(Clone, Debug, Default)]
 pub struct RunQueue {
     machines: VecDeque<RunKey>,
@@ -144,7 +165,7 @@ impl RunQueue {
         key
     }
 
-    /// Looks at every entry: for assertions.
+    /// Returns whether `key` is queued. Takes linear time and is meant for assertions.
     pub fn contains(&self, key: RunKey) -> bool {
         self.machines.contains(&key) || self.push_queues.contains(&key)
     }
@@ -158,56 +179,68 @@ impl RunQueue {
     }
 }
 
-/// A machine's deadline.
+/// Identifies a timer and the state machine that handles it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
+    /// The next deadline of a connection.
     Conn(ConnId),
-    /// SENDs that are kept for a repeat.
+    /// Deadlines and retries of buffered SENDs.
     Forwards,
+    /// Retransmission of unacked RECVs.
     RecvRetry,
-    /// Connections without a leader or a majority.
+    /// Closes connections that are partitioned from their slot leader or from the majority.
     Partition,
-    /// Roll calls that are waited for.
+    /// Deadlines of presence resyncs.
     SlotPresence,
+    /// The next deadline of the channel with this index.
     Channel(u32),
-    /// A slot's reads that are tried again.
+    /// The next deadline of this slot, including retries of failed reads.
     Slot(u16),
+    /// Deadlines of API calls.
     Calls,
-    /// Questions to the leaders of slots.
+    /// Deadlines of outbound and inbound leader requests.
     LeaderRequests,
-    /// Rows that belong to nobody any more, and could not be read.
+    /// Retries a failed read of obsolete channel logs.
     ObsoleteLogs,
-    /// The same of deleted messages; the end of their delay.
+    /// Retries a failed read while pruning deleted messages.
     Prune,
+    /// The end of the delay before deleted messages are pruned.
     PruneDelay,
+    /// The next anti-entropy step.
     AntiEntropy,
-    /// Reads that wait for the head rows of other nodes.
+    /// Deadlines of reads that wait for head rows from other nodes.
     Heads,
+    /// Retries outbox entries.
     Outbox,
+    /// Retries a failed step in the purge of obsolete lists.
     Sweep,
-    /// System accounts that could not be read.
+    /// Retries a failed read of the system accounts.
     SystemAccounts,
-    /// The same of the state of the cluster.
+    /// Retries a failed read of the cluster state.
     Cluster,
-    /// Machines that wait for a lease; changes that wait until leases are out.
+    /// Wakes the state machines that wait for a lease.
     Leases,
+    /// Completes changes that wait for granted leases to expire.
     LeaseGrants,
-    /// Text of messages that nobody adds to any more.
+    /// Evicts the buffered text of streamed messages that have become idle.
     Streams,
-    /// Channels that have debts to record.
+    /// Wakes channels that have hook tasks to record.
     HookTasks,
-    /// Channels whose pushes some slot lacks.
+    /// Retries pushes that a slot has missed.
     PendingPushes,
-    /// Pushes that are delivered and not accepted.
+    /// Deadlines of pushes that were delivered but are not accepted yet.
     PushAccept,
+    /// The next deadline of the hook feeds.
     Feeds,
+    /// Timeouts of interceptor calls.
     Interceptors,
-    /// Dirty channels that wait for their turn.
+    /// Activates the next queued dirty channels.
     Dirty,
-    /// Channels that have not heard yet that a node is back.
+    /// Notifies the next page of channels that a peer is up again.
     PeerUp,
-    /// Slots that are given to other nodes.
+    /// Advances slot leadership transfers.
     Transfers,
+    /// The next deadline of a graceful shutdown.
     Shutdown,
 }
 

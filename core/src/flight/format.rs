@@ -1,4 +1,7 @@
-//! Recordings as bytes: written by a shell, read by a replay. What is read is not believed: a damaged file gives an error, never a panic.
+//! The file format of flight recordings. The runtime writes recordings with [`Encoder`], and a replay reads them with
+//! [`ItemReader`].
+//!
+//! The reader does not trust its input: a corrupt file causes an error, never a panic.
 
 use super::{Header, RecorderKey, apply_keystream};
 use crate::config::{BootInfo, ShardConfig};
@@ -16,16 +19,17 @@ use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 const MAGIC: &[u8; 8] = b"WKFLIGHT";
+/// The format version. Increment it when the encoding of an input or the hash of an output changes.
 const FORMAT: u8 = 17;
 
-/// The header without its secrets.
+/// A [`Header`] as stored in the file, with its secrets encrypted.
 #[derive(Serialize, Deserialize)]
 struct StoredHeader {
     config: ShardConfig,
     boot: BootInfo,
     jitter: [u8; 32],
     started_at: Now,
-    /// [`Secret`] and its CRC-32, encrypted.
+    /// The serialized [`Secrets`] followed by their CRC-32, encrypted with the [`RecorderKey`].
     encrypted_secrets: Vec<u8>,
 }
 
@@ -35,45 +39,59 @@ struct Secrets {
     manager_token: Option<Text>,
 }
 
-/// An input as recorded.
+/// A shard input as stored in a recording.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RecordedInput<I = Input> {
+    /// Any input other than a message from a local shard. It is stored in full.
     Input(I),
-    /// The mail itself is taken from the sender's replay.
+    /// A message from another shard of this node. Its content is not stored, because the replay of the sender
+    /// reproduces it.
     ShardMsg {
+        /// The sending shard.
         from: ShardId,
+        /// The zero-based position among all messages from `from` to the recorded shard.
         ordinal: u64,
     },
 }
 
-/// An item as it is written: times are what they differ from those of the item before.
+/// A [`RecordingItem`] as stored in the file. Times are deltas from the previous input.
 #[derive(Serialize, Deserialize)]
 enum StoredItem<I> {
     Drained { hash: u64 },
     Handled { mono: u64, wall: i64, input: RecordedInput<I> },
 }
 
-/// One item of a recording.
+/// One decoded item of a recording.
 #[derive(Clone, Debug)]
 pub enum RecordingItem {
-    Handled { now: Now, input: RecordedInput },
-    Drained { hash: u64 },
+    /// The shard handled an input.
+    Handled {
+    /// The time that was passed to `Shard::handle`.
+    now: Now,
+    /// The input that was handled.
+    input: RecordedInput,
+    },
+    /// The runtime drained the shard's outputs.
+    Drained {
+    /// The [`OutputHash`](super::OutputHash) of the drained outputs.
+    hash: u64,
+    },
 }
 
 fn write_value(out: &mut Vec<u8>, value: &impl Serialize) {
-    *out = postcard::to_extend(value, take(out)).expect("all of it can be written");
+    *out = postcard::to_extend(value, take(out)).expect("recording items are always serializable");
 }
 
 /// Encodes one shard's recording, item by item.
 #[derive(Clone, Debug, Default)]
 pub struct Encoder {
     last_time: Now,
-    /// Mail received so far, by sender.
+    /// Number of shard messages received so far from each sender.
     msgs_received: BTreeMap<ShardId, u64>,
 }
 
 impl Encoder {
-    /// Begins a recording: appends the header to `out`.
+    /// Starts a recording by appending the file header to `out`. The secrets in the header are encrypted with `key`.
     #[must_use]
     pub fn start(header: &Header, key: &RecorderKey, out: &mut Vec<u8>) -> Self {
         let Header { config, boot, seed, started_at } = header;
@@ -97,7 +115,7 @@ impl Encoder {
         Self { last_time: *started_at, msgs_received: BTreeMap::new() }
     }
 
-    /// Appends an input, before it is handed to the shard.
+    /// Appends an input to `out`. Call this before passing the input to the shard.
     pub fn encode_input(&mut self, now: Now, input: &Input, out: &mut Vec<u8>) {
         let mono = now.mono.0.wrapping_sub(self.last_time.mono.0);
         let wall = now.wall.0.wrapping_sub(self.last_time.wall.0) as i64;
@@ -113,22 +131,26 @@ impl Encoder {
         write_value(out, &StoredItem::Handled { mono, wall, input });
     }
 
-    /// Appends the end of a drain.
+    /// Appends the end of a drain to `out`, with the hash of the drained outputs.
     pub fn encode_drain(&mut self, hash: u64, out: &mut Vec<u8>) {
         write_value(out, &StoredItem::<&Input>::Drained { hash });
     }
 }
 
-/// Why a recording cannot be read.
+/// The reason why a recording cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordingError {
+    /// The file does not start with the magic bytes.
     NotARecording,
+    /// The file has this format version, which this build cannot read.
     UnsupportedFormat(u8),
+    /// The key does not decrypt the secrets in the header.
     WrongKey,
-    /// The bytes end within the header.
+    /// The file ends inside the header.
     TruncatedHeader,
-    /// What stands at this place cannot be.
+    /// The header or an item cannot be decoded.
     Corrupt {
+        /// The file offset, in bytes, at which the header or item starts.
         at: usize,
     },
 }
@@ -136,33 +158,34 @@ pub enum RecordingError {
 impl fmt::Display for RecordingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotARecording => f.write_str("this is not a flight recording"),
+            Self::NotARecording => f.write_str("the file is not a flight recording"),
             Self::UnsupportedFormat(n) => {
-                write!(f, "the recording has format {n}, this version reads {FORMAT}: use the version that wrote it")
+                write!(f, "the recording has format {n}, but this version reads format {FORMAT}; use the version that wrote it")
             }
             Self::WrongKey => f.write_str(
-                "recorder.key is not the key of this recording: it must lie beside the files it was made with",
+                "recorder.key does not match this recording; put the key from the same run next to the recording files",
             ),
-            Self::TruncatedHeader => f.write_str("the recording ends within its header"),
-            Self::Corrupt { at } => write!(f, "the recording is damaged at byte {at}"),
+            Self::TruncatedHeader => f.write_str("the recording is truncated inside its header"),
+            Self::Corrupt { at } => write!(f, "the recording is corrupt at byte {at}"),
         }
     }
 }
 
-/// The items of one recording, in order. A process that was killed leaves a torn last item, which is left out.
+/// An iterator over the items of one recording. An incomplete last item, as left by a killed process, is skipped.
 #[derive(Clone, Debug)]
 pub struct ItemReader {
     rest: Bytes,
-    /// Length of the file.
+    /// Total size of the file in bytes, used to compute error offsets.
     file_size: usize,
     last_time: Now,
 }
 
 impl ItemReader {
-    /// Reads the header; the items follow.
+    /// Decodes the header of `file`. Returns the header and a reader for the items that follow.
     ///
     /// # Errors
-    /// This is not a recording of this format, or the key is another's.
+    /// Fails if the file is not a recording in the supported format, the header is truncated or corrupt, or `key`
+    /// belongs to another recording.
     pub fn open(file: Bytes, key: &RecorderKey) -> Result<(Header, Self), RecordingError> {
         let file_size = file.len();
         let mut rest = file;
@@ -185,6 +208,7 @@ impl ItemReader {
 }
 
 impl StoredHeader {
+    /// Returns `None` if the checksum of the secrets does not match, which indicates a wrong key.
     fn decrypt(self, key: &RecorderKey) -> Option<Header> {
         let Self { mut config, boot, jitter, started_at, mut encrypted_secrets } = self;
         apply_keystream(key, config.shard.0, &mut encrypted_secrets);
@@ -199,7 +223,7 @@ impl StoredHeader {
 }
 
 trait IsEof {
-    /// The bytes end too early.
+    /// Returns `true` if decoding failed because the input ended too early.
     fn is_eof(&self) -> bool;
 }
 
@@ -209,7 +233,7 @@ impl IsEof for postcard::Error {
     }
 }
 
-/// Takes one value off the front.
+/// Decodes one value from the front of `rest` and advances past it.
 fn read_value<T: DeserializeOwned>(rest: &mut Bytes) -> postcard::Result<T> {
     let (value, remaining) = postcard::take_from_bytes(rest)?;
     let consumed = rest.len() - remaining.len();
@@ -230,7 +254,8 @@ impl Iterator for ItemReader {
                 self.last_time = Now { mono, wall };
                 Some(Ok(RecordingItem::Handled { now: self.last_time, input }))
             }
-            // The torn end, or the proper one; or the end after damage, which is reported once.
+            // EOF is either the normal end or an incomplete last item. Corruption is reported once and ends the
+            // iteration.
             Err(error) => {
                 self.rest.clear();
                 (!error.is_eof()).then_some(Err(RecordingError::Corrupt { at }))

@@ -1,4 +1,4 @@
-//! One number for what a drain gave.
+//! Hashes the outputs of one drain, so that a replay can check that it produces the same outputs as the recorded run.
 
 use crate::output::{Effect, Output};
 use crate::store::Write;
@@ -7,8 +7,8 @@ use core::fmt::{self, Write as _};
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// FNV-1a over the outputs, in order. Bytes that leave for sockets and disk are hashed as they are, the rest as its
-/// debug text.
+/// An FNV-1a hash of a sequence of shard outputs. Socket writes and storage batches are hashed as raw bytes, and all
+/// other outputs as their `Debug` text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputHash(u64);
 
@@ -19,6 +19,7 @@ impl Default for OutputHash {
 }
 
 impl OutputHash {
+    /// Returns the hash of the outputs added so far.
     #[must_use]
     pub const fn finish(self) -> u64 {
         self.0
@@ -39,6 +40,7 @@ impl OutputHash {
         self.add_bytes(bytes);
     }
 
+    /// Adds one output to the hash. The order of the outputs affects the result.
     pub fn add(&mut self, output: &Output) {
         match output {
             Output::Write { conn, frames } => {
@@ -78,7 +80,7 @@ impl OutputHash {
     }
 
     fn add_debug(&mut self, value: &dyn fmt::Debug) {
-        // Hashing does not fail.
+        // `write_str` never fails.
         let _ = write!(self, "{value:?}");
         self.add_u64(0);
     }

@@ -1,19 +1,23 @@
-//! Flight recordings: the inputs of every shard of a run, and a hash of what each drain gave.
+//! Flight recordings, which allow a deterministic replay of a node's run.
 //!
-//! One file per shard: a [`Header`], then items until the end. An item is an input with its time, or the end of a drain
-//! with the hash of its outputs: a shard batches what several inputs caused until it is drained, so a replay has to
-//! drain where the run did. Mail is recorded as sender and ordinal only: [`replay`] runs all shards together and takes it
-//! from what the sender's replay gives.
+//! There is one file per shard. It contains a [`Header`] followed by items. An item is either an input with its time,
+//! or the end of a *drain* (polling a shard until it has no more outputs) with the hash of those outputs. A shard
+//! batches the effects of several inputs until it is drained, so a replay must drain at the same points as the original
+//! run. Messages between local shards are recorded only as sender and ordinal: [`replay()`] runs all shards together
+//! and takes each message from the sender's replayed outputs.
 //!
 //! ```text
 //! file    "WKFLIGHT" | u8 format | header | item*
-//! header  configuration, store, incarnation, jitter, time | sealed: (keys, manager's token, CRC-32) XOR ChaCha20(key, stream = shard)
+//! header  config | boot info | jitter seed | start time | secrets
+//! secrets (key seed, manager token, CRC-32) XOR ChaCha20(recorder key, stream = shard)
 //! item    an input with its time, or the hash of a drain
 //! ```
 //!
-//! Values are written as `postcard` writes their types: an input of a new kind costs nothing here, and a changed one a new number of the
-//! format. The key of the sealed part lies beside the files (`recorder.key`), so that a recording can be handed on without the secrets of
-//! its node. What clients sent, tokens included, is in clear.
+//! Values are serialized with `postcard`. A new kind of input needs no change here, but changing an existing input
+//! requires a new format version.
+//!
+//! The key for the secrets is stored in a separate file, `recorder.key`, next to the recordings. A recording can
+//! therefore be shared without revealing the node's secrets. Data sent by clients, including tokens, is not encrypted.
 
 mod format;
 mod hash;
@@ -29,12 +33,13 @@ use crate::time::Now;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-/// The key that a recording's secrets are sealed with.
+/// The ChaCha20 key that encrypts the secrets in a recording's header.
 #[derive(Clone)]
 pub struct RecorderKey(pub [u8; 32]);
 
 impl RecorderKey {
-    /// The key as `recorder.key` holds it: 64 hexadecimal digits.
+    /// Parses the contents of `recorder.key`: 64 hexadecimal digits, with optional surrounding whitespace. Returns
+    /// `None` for any other text.
     #[must_use]
     pub fn from_hex(text: &str) -> Option<Self> {
         let digits = text.trim().as_bytes();
@@ -50,17 +55,21 @@ impl RecorderKey {
     }
 }
 
-/// What a shard was made from.
+/// The arguments of `Shard::new` for the recorded shard.
 #[derive(Clone, Debug)]
 pub struct Header {
+    /// The shard's configuration at startup.
     pub config: ShardConfig,
+    /// Identifies the store and the incarnation of the process.
     pub boot: BootInfo,
+    /// The seed of the shard's random number generators.
     pub seed: Seed,
-    /// The time that was given to `Shard::new`.
+    /// The time at which the shard was created.
     pub started_at: Now,
 }
 
-/// Seals and opens. A key is used for one run only, and each shard of it has a stream of its own.
+/// Encrypts or decrypts `bytes` in place. The keystream is never reused, because each run has its own key and each
+/// shard has its own stream.
 fn apply_keystream(key: &RecorderKey, shard: u8, bytes: &mut [u8]) {
     let mut stream = ChaCha20Rng::from_seed(key.0);
     stream.set_stream(u64::from(shard));

@@ -1,4 +1,4 @@
-//! Running a recording again.
+//! Replays the recordings of one run and verifies that the shards produce the recorded outputs.
 
 use super::{Header, ItemReader, OutputHash, RecordedInput, RecorderKey, RecordingError, RecordingItem};
 use crate::error::BootError;
@@ -18,59 +18,83 @@ use core::fmt;
 /// The recording of one shard.
 #[derive(Clone, Debug)]
 pub struct Recording {
+    /// The arguments with which the shard was created.
     pub header: Header,
     items: ItemReader,
 }
 
 impl Recording {
+    /// Opens a recording from the contents of its file. Only the header is decoded here.
+    ///
     /// # Errors
-    /// This is not a recording of this format, or the key is another's.
+    /// Fails if the file is not a recording in the supported format, the header is truncated or corrupt, or `key`
+    /// belongs to another recording.
     pub fn open(file: Bytes, key: &RecorderKey) -> Result<Self, RecordingError> {
         let (header, items) = ItemReader::open(file, key)?;
         Ok(Self { header, items })
     }
 }
 
-/// What passes by during a replay.
+/// An event that [`replay`] reports to its observer.
 #[derive(Clone, Copy, Debug)]
 pub enum ReplayEvent<'a> {
+    /// An input that the shard is about to handle.
     Input(&'a Input),
+    /// An output that the shard has produced.
     Output(&'a Output),
 }
 
-/// A replay that gave what the run gave.
+/// Totals of a successful replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplaySummary {
+    /// Number of shards replayed.
     pub shards: usize,
+    /// Number of inputs handled by all shards.
     pub inputs: u64,
+    /// Number of outputs produced by all shards.
     pub outputs: u64,
+    /// Number of drains whose hash was verified.
     pub drains: u64,
 }
 
-/// Why a replay ended early.
+/// The reason why a replay failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplayError {
+    /// A shard could not be created from its recorded header.
     Boot(BootError),
+    /// An item of a recording could not be decoded.
     Unreadable {
+        /// The shard whose recording is unreadable.
         shard: ShardId,
+        /// The decoding error.
         error: RecordingError,
     },
-    /// The recordings are not those of all shards of one run.
+    /// The recordings are not exactly one per shard, all from the same run.
     RecordingSetMismatch,
-    /// The shard gave something else than in the run. `outputs` is what it gave now, since the last drain.
+    /// A drain produced different outputs than in the recorded run.
     OutputMismatch {
+        /// The shard that diverged.
         shard: ShardId,
+        /// The one-based index of the drain item in the shard's recording.
         item_index: u64,
+        /// The time of the last input before the drain.
         now: Now,
+        /// The output hash in the recording.
         recorded: u64,
+        /// The output hash in the replay.
         replayed: u64,
+        /// The `Debug` text of each output that the replay produced in this drain.
         outputs: Vec<String>,
     },
-    /// The run received mail that the sender's replay does not give.
+    /// The recorded run received a shard message that the replay of the sender did not produce.
     MissingShardMsg {
+        /// The receiving shard.
         shard: ShardId,
+        /// The number of items read from the receiving shard's recording so far.
         item_index: u64,
+        /// The sending shard.
         from: ShardId,
+        /// The zero-based position of the missing message among those from `from` to `shard`.
         ordinal: u64,
     },
 }
@@ -78,41 +102,44 @@ pub enum ReplayError {
 impl fmt::Display for ReplayError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Boot(e) => write!(f, "a shard does not start: {e}"),
+            Self::Boot(e) => write!(f, "failed to start a shard: {e}"),
             Self::Unreadable { shard, error } => write!(f, "shard {shard}: {error}"),
             Self::RecordingSetMismatch => {
-                f.write_str("the recordings of all shards of one run are needed, and of no other run")
+                f.write_str("replay needs exactly one recording per shard, all from the same run")
             }
             Self::OutputMismatch { shard, item_index, now, recorded, replayed, outputs } => {
                 write!(
                     f,
-                    "shard {shard}, item {item_index}, {} ns: the run gave outputs with hash {recorded:016x}, the replay {replayed:016x}:",
+                    "shard {shard}, item {item_index}, {} ns: output hash mismatch (recorded {recorded:016x}, replayed {replayed:016x}); replayed outputs:",
                     now.mono.0
                 )?;
                 outputs.iter().try_for_each(|o| write!(f, "\n  {o}"))
             }
             Self::MissingShardMsg { shard, item_index, from, ordinal } => {
-                write!(f, "shard {shard}, item {item_index}: mail {ordinal} of shard {from} is not there")
+                write!(f, "shard {shard}, item {item_index}: the replay of shard {from} did not produce shard message {ordinal}")
             }
         }
     }
 }
 
+/// A shard that is being replayed, and its position in the recording.
 struct ShardPlayer {
     shard: Shard,
     items: core::iter::Peekable<ItemReader>,
     item_index: u64,
     now: Now,
-    /// Mail taken so far, by sender.
+    /// Number of shard messages consumed so far from each sender.
     msgs_received: BTreeMap<ShardId, u64>,
 }
 
+/// Shard messages that have been produced but not consumed yet, keyed by `(sender, receiver)`.
 type ShardMsgQueues = BTreeMap<(ShardId, ShardId), VecDeque<ShardMsg>>;
 
-/// Runs the shards of one run again, all together, and compares what each drain gives. `see` is shown everything.
+/// Replays all shards of one run together and compares the outputs of each drain with the recorded hash. `observer` is
+/// called for every input and output.
 ///
 /// # Errors
-/// The first difference.
+/// Returns the first divergence from the recorded run, or the reason why the recordings cannot be replayed.
 pub fn replay(
     recordings: Vec<Recording>,
     observer: &mut dyn FnMut(ShardId, Now, ReplayEvent<'_>),
@@ -143,7 +170,7 @@ pub fn replay(
             break;
         }
     }
-    // Whoever has items left waits for mail that never comes.
+    // A shard with items left is waiting for a shard message that will never be produced.
     for (shard, player) in &mut players {
         if let Some(Ok(RecordingItem::Handled { input: RecordedInput::ShardMsg { from, ordinal }, .. })) =
             player.items.peek()
@@ -174,7 +201,8 @@ fn check_same_run(recordings: &[Recording]) -> Result<(), ReplayError> {
     }
 }
 
-/// Plays one shard until it ends or waits for mail. Returns whether it got anywhere.
+/// Replays one shard until its recording ends or it needs a shard message that has not been produced yet. Returns
+/// `true` if it consumed any item.
 fn play(
     id: ShardId,
     player: &mut ShardPlayer,
@@ -232,6 +260,8 @@ fn take_shard_msg(
     }
 }
 
+/// Drains the shard, compares the output hash with `recorded`, and queues the messages for other shards. Returns the
+/// number of outputs.
 fn drain(
     id: ShardId,
     player: &mut ShardPlayer,

@@ -1,20 +1,21 @@
-//! How much a receiver is given and how soon, by how its last calls ended.
+//! Adapts the batch size, concurrency and backoff of hook calls to the results of a receiver's recent calls.
 
 use crate::config::FeedConfig;
 use crate::limits;
 use crate::time::Instant;
 use core::time::Duration;
 
-/// A pause that doubles with each failure in a row.
+/// A retry delay that doubles with each consecutive failure.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ExponentialBackoff {
+    /// Number of consecutive failures.
     failures: u8,
     failed_at: Instant,
     pub retry_at: Instant,
 }
 
 impl ExponentialBackoff {
-    /// A call failed. Calls that were under way together count as one.
+    /// Records a failed call. Calls that were in flight at the same time count as one failure.
     pub fn on_failure(&mut self, config: &FeedConfig, started_at: Instant, now: Instant) {
         if started_at >= self.failed_at {
             let retry_at = now + exponential_delay(limits::HOOK_BACKOFF_MIN, self.failures, config);
@@ -27,49 +28,53 @@ impl ExponentialBackoff {
     }
 }
 
+/// Returns `base * 2^doublings`, capped at the feed's `max_backoff` but at least `HOOK_LINGER`.
 pub(super) fn exponential_delay(base: Duration, doublings: u8, config: &FeedConfig) -> Duration {
     base.saturating_mul(1 << doublings.min(24)).min(config.max_backoff).max(limits::HOOK_LINGER)
 }
 
-/// See the module.
+/// The throttling state of one feed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CallThrottle {
-    /// Of ordinary calls, and of those with a suspect: what the receiver cannot digest makes nothing else wait.
+    /// Backoff for regular calls.
     pub call_backoff: ExponentialBackoff,
+    /// Backoff for probes. It is separate so that an item that the receiver cannot process does not delay other items.
     pub probe_backoff: ExponentialBackoff,
-    /// Items of the next call, while that is less than a batch.
+    /// Maximum number of items in the next call, or `None` to use the configured batch size.
     reduced_batch_size: Option<usize>,
-    /// An item failed alone, and its neighbours are likely to be of its kind.
+    /// Whether to send the newest items first. Set after a single-item call has failed, because the adjacent items are
+    /// likely to fail too.
     pub newest_first: bool,
-    /// When the receiver last accepted anything of this process.
+    /// The last time at which the receiver accepted a call from any shard of this process.
     pub accepted_at: Instant,
 }
 
 impl CallThrottle {
-    /// Items of the next call.
+    /// Returns the maximum number of items in the next call.
     pub fn batch_size(&self, config: &FeedConfig) -> usize {
         self.reduced_batch_size.unwrap_or(usize::MAX).min(config.batch_size as usize).max(1)
     }
 
-    /// Ordinary calls that may be under way.
+    /// Returns the maximum number of regular calls in flight.
     pub fn concurrency(&self, config: &FeedConfig) -> usize {
         if self.call_backoff.is_failing() { 1 } else { config.concurrency.max(1) as usize }
     }
 
-    /// A call of so many items failed, and they may be to blame.
+    /// Halves the batch size after a call with `item_count` items failed, possibly because of one of the items.
     pub fn halve_batch_size(&mut self, item_count: usize) {
         self.reduced_batch_size = Some(item_count / 2);
         self.newest_first |= item_count == 1;
     }
 
-    /// A call of this shard succeeded.
+    /// Doubles the batch size, up to the configured size, and resets the backoffs after a successful call from this
+    /// shard.
     pub fn on_accepted(&mut self, config: &FeedConfig, now: Instant) {
         self.reduced_batch_size = Some(2 * self.batch_size(config)).filter(|size| *size < config.batch_size as usize);
         self.newest_first = false;
         self.on_receiver_healthy(now);
     }
 
-    /// The receiver was well at this time.
+    /// Records that the receiver accepted a call at `at`, and resets each backoff that has not failed since then.
     pub fn on_receiver_healthy(&mut self, at: Instant) {
         self.accepted_at = self.accepted_at.max(at);
         for backoff in [&mut self.call_backoff, &mut self.probe_backoff] {

@@ -1,4 +1,5 @@
-//! Serves one feed at one shard: finds its debts, reads their items, and makes calls of them. [`super::outcome`] has how calls end.
+//! The dispatcher for one feed on one shard. It finds the feed's hook tasks, reads their items, and batches the items
+//! into calls. [`super::outcome`] handles the results of the calls.
 
 use super::backoff::CallThrottle;
 use super::scan::TableScanner;
@@ -27,19 +28,19 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// A call without an answer.
+/// A call to the receiver that is in flight.
 #[derive(Clone, Debug)]
 pub(super) struct NotifyCall {
-    /// Accounts, and how many of their first items it has.
+    /// The contents of the call, as (task ID, number of items from the front of that task).
     pub parts: Vec<(u64, usize)>,
     pub started_at: Instant,
-    /// When the receiver had last accepted something then.
+    /// Value of `CallThrottle::accepted_at` when the call started.
     pub accepted_at: Instant,
-    /// It has a suspect, and goes beside the others.
+    /// Whether the call retries a poison candidate. A probe does not count toward the concurrency limit.
     pub is_probe: bool,
 }
 
-/// A read of a log without an answer.
+/// A channel log read that is in flight.
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
     task_id: u64,
@@ -48,28 +49,30 @@ struct PendingRead {
     is_probe: bool,
 }
 
-/// See the module.
+/// Delivers the hook tasks of one feed for the slots that this shard leads.
 #[derive(Clone, Debug)]
 pub(super) struct HookDispatcher {
     pub config: FeedConfig,
-    /// Its feed is in the configuration.
+    /// Whether the feed is in the current configuration.
     pub enabled: bool,
     pub tasks: TaskTable,
     pub throttle: CallThrottle,
     pub calls: BTreeMap<HookId, NotifyCall>,
-    /// Why the last call failed; empty if it did not.
+    /// The error of the last call, or empty if the call succeeded.
     pub error: Text,
+    /// Creation time of the dispatcher, which starts the startup grace period.
     pub started_at: Instant,
-    /// When other shards may hear again that the receiver accepts.
+    /// Earliest time for the next `ReceiverHealthy` notification to the other shards.
     pub next_health_report_at: Instant,
     reads: BTreeMap<u64, PendingRead>,
     last_read_id: u64,
-    /// The newest account was read since the last call: see [`CallThrottle::newest_first`].
+    /// Whether the newest task has been read since the last call. See [`CallThrottle::newest_first`].
     has_read_newest: bool,
-    /// A call had many stored messages: until then the next one waits to be full.
+    /// After a large call of stored messages, the time until which the next call waits for a full batch.
     fill_deadline: Instant,
+    /// Loads the hook tasks that are on disk but not in memory.
     task_scan: TableScanner,
-    /// For connections that ended with an earlier leader.
+    /// Finds connections that an earlier slot leader reported as online and that have closed since.
     reported_conns_scan: TableScanner,
 }
 
@@ -93,6 +96,7 @@ impl HookDispatcher {
         }
     }
 
+    /// Starts loading the hook tasks of a slot that this shard now leads.
     pub fn on_leadership_won(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         self.task_scan.request_scan(slot);
         if users.is_rebuilt(slot) {
@@ -100,7 +104,9 @@ impl HookDispatcher {
         }
     }
 
-    /// Those who are there are recorded first, so that only the others count as ended with the earlier leader.
+    /// Reconciles a status feed with the rebuilt presence registry of `slot`.
+    ///
+    /// The open connections are recorded first, so that the following scan reports only the remaining ones as closed.
     pub fn on_presence_rebuilt(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
             for uid in users.uids().filter(|uid| ctx.leader_for_key(uid).slot == slot) {
@@ -123,10 +129,11 @@ impl HookDispatcher {
         self.tasks.on_leadership_lost(slot);
     }
 
-    /// A slot that is led here applied a change of a debt.
+    /// Handles an applied change of a hook task in a slot that this shard leads. `task` is `None` if the row was
+    /// deleted.
     pub fn on_task_changed(&mut self, ctx: &Ctx, slot: SlotId, key: Bytes, task: Option<HookTask>) {
         self.task_scan.on_changed(&key);
-        // Half of the room is for those that wait on disk, or new ones would always be first.
+        // Half of the capacity is reserved for tasks that wait on disk. Otherwise new tasks would starve them.
         if task.is_some()
             && 2 * self.tasks.memory_usage() >= ctx.config.page_sizes.hook_tasks as usize
             && !self.tasks.contains(&key)
@@ -136,6 +143,7 @@ impl HookDispatcher {
         self.tasks.sync_row(ctx, slot, key, task);
     }
 
+    /// Handles a page of a table scan. `results` is `None` if the read failed.
     pub fn on_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -159,17 +167,19 @@ impl HookDispatcher {
         }
     }
 
-    /// A process that stops begins no more calls, but tells a receiver that is well that its connections have ended.
+    /// Returns whether the feed still starts calls during shutdown. Only a healthy status feed does, to report the
+    /// connections that the shutdown closes.
     fn should_run_during_shutdown(&self) -> bool {
         self.enabled && self.config.feed.kind == FeedKind::Status && self.error.is_empty()
     }
 
-    /// After a run nothing is left for a receiver that is well, unless a call is under way.
+    /// Returns whether shutdown can proceed. After `run`, a healthy receiver has no work left unless a call is in
+    /// flight.
     pub fn is_shut_down(&self) -> bool {
         self.calls.is_empty()
     }
 
-    /// Does what is due, and returns when more is.
+    /// Handles timeouts, starts the scans, reads and calls that are due, and returns the time of the next run.
     pub fn run(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
         let (now, feed) = (ctx.now.mono, self.config.feed);
         while let Some(id) = self.calls.keys().next().copied().filter(|_| self.call_deadline() <= now) {
@@ -196,7 +206,7 @@ impl HookDispatcher {
                     next_run_at.min(self.probe_poison_candidate(ctx, updates)).min(self.start_calls(ctx, updates));
             }
         }
-        // A read is slow after the first of these times, and given up after the second.
+        // A read counts as slow after `READ_RETRY_INTERVAL` and times out after `CALL_TIMEOUT`.
         let read_deadlines = self
             .reads
             .values()
@@ -205,18 +215,23 @@ impl HookDispatcher {
         next_run_at.min(read_deadline).min(self.call_deadline())
     }
 
-    /// Bots are not told what system accounts wrote, and arrears may be owed before the shard has heard who these are.
+    /// Returns whether the feed must wait for the current list of system accounts.
+    ///
+    /// Bots must not receive messages from system accounts, and redelivery can create tasks before the shard has
+    /// received that list.
     fn needs_system_accounts(&self, ctx: &mut Ctx) -> bool {
         let is_needed = self.config.bots.is_some() && !self.tasks.by_id.is_empty();
         let is_needed = ctx.mutate(Mutant::BotsNotifiedBeforeSystemUids, is_needed, false);
         is_needed && (ctx.system_uids.is_none() || !ctx.check_system_lease())
     }
 
+    /// Returns the timeout of the oldest call in flight, or `NEVER`.
     fn call_deadline(&self) -> Instant {
         self.calls.values().next().map_or(Instant::NEVER, |call| call.started_at + self.config.timeout)
     }
 
-    /// One suspect at a time is tried again, alone.
+    /// Retries one poison candidate at a time, in a single-item call. Returns the end of the probe backoff if a probe
+    /// has to wait for it, and `NEVER` otherwise.
     fn probe_poison_candidate(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) -> Instant {
         while let Some(task_id) = self.tasks.poison_candidates.front().copied() {
             if self.calls.values().any(|call| call.is_probe) || self.reads.values().any(|read| read.is_probe) {
@@ -239,6 +254,7 @@ impl HookDispatcher {
         Instant::NEVER
     }
 
+    /// Starts as many regular calls as the throttle allows. Returns the time at which to try again, or `NEVER`.
     fn start_calls(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) -> Instant {
         let now = ctx.now.mono;
         if ctx.mutant(Mutant::PoisonBlocksFeed)
@@ -263,7 +279,7 @@ impl HookDispatcher {
             {
                 self.read_items(ctx, updates, task_id);
             }
-            // What is being read may fill the call.
+            // Wait briefly for reads in flight, because they may fill the batch.
             let full = self.tasks.ready.items >= self.throttle.batch_size(&self.config) && !self.throttle.newest_first;
             let linger_until = self.reads.values().next().map_or(now, |read| read.started_at + limits::HOOK_LINGER);
             let is_filling = now < self.fill_deadline && self.error.is_empty() && self.tasks.can_wait_for_more();
@@ -275,10 +291,10 @@ impl HookDispatcher {
         }
     }
 
-    /// Has items in memory for the calls that come next.
+    /// Reads items into memory for the next calls.
     fn read_ahead(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) {
         let target_items = 2 * self.config.batch_size.max(1) as usize * self.config.concurrency.max(1) as usize;
-        // A channel that does not answer keeps no other from being read.
+        // Slow reads are not counted, so that an unresponsive channel does not block reads of other channels.
         let is_recent = |read: &&PendingRead| ctx.now.mono < read.started_at + limits::READ_RETRY_INTERVAL;
         let mut loading_items: usize = self.reads.values().filter(is_recent).map(|read| read.item_count).sum();
         while self.tasks.ready.items + loading_items < target_items
@@ -290,7 +306,8 @@ impl HookDispatcher {
         }
     }
 
-    /// Gets the next items of an account. Returns how many are on their way from a log.
+    /// Fetches the next items of a task. Returns the number of items requested from a channel log, or 0 if no log read
+    /// was needed.
     fn read_items(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, task_id: u64) -> usize {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return 0 };
         state.stale = false;
@@ -322,12 +339,14 @@ impl HookDispatcher {
         0
     }
 
+    /// Handles the response to a log read. A failed read is retried later. A message that is repeatedly found corrupt
+    /// becomes a dead letter.
     pub fn on_read(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, read_id: u64, response: ReadResponse) {
         let Some(PendingRead { task_id, item_count: requested, .. }) = self.reads.remove(&read_id) else { return };
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let TaskSource::Stored { task, .. } = &state.source else { return };
         if response.result.is_ok() {
-            // There are none of a log that was deleted.
+            // A deleted log returns no records. In that case, skip the whole requested range.
             let read_to = response.records.last().map_or(state.delivered_to + requested as u64, |record| record.seq);
             let items = task_items(ctx, &self.config, task, response.records);
             return self.on_items(ctx, updates, task_id, items, read_to);
@@ -340,6 +359,7 @@ impl HookDispatcher {
         self.tasks.delay(task_id, ctx.now.mono + limits::READ_RETRY_INTERVAL);
     }
 
+    /// Stores the items read for a task, which cover the positions up to `read_to`, and requeues the task.
     fn on_items(
         &mut self,
         ctx: &Ctx,
@@ -351,7 +371,7 @@ impl HookDispatcher {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         while items.pop_front_if(|(position, _)| *position <= state.delivered_to).is_some() {}
         (state.items, state.read_to, state.corrupt_reads) = (items, read_to, 0);
-        // Places of which there is nothing to tell.
+        // Skip leading positions that produced no item.
         let up_to = state.remove_first(0);
         state.advance(ctx, updates, up_to);
         if state.poison_failures.is_some() && !state.items.is_empty() {
@@ -360,7 +380,7 @@ impl HookDispatcher {
         self.tasks.requeue(task_id);
     }
 
-    /// One call of what is ready.
+    /// Starts one call with items from the ready queue.
     fn send_ready_batch(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) {
         let batch_size = self.throttle.batch_size(&self.config);
         let (mut parts, mut items, mut bytes) =
@@ -404,11 +424,13 @@ impl HookDispatcher {
         is_probe: bool,
     ) {
         for (task_id, count) in &parts {
-            let state = self.tasks.by_id.get_mut(task_id).expect("its items were just taken");
-            debug_assert!(!state.in_call && *count > 0, "two calls with items of one debt may arrive in any order");
+            let state = self.tasks.by_id.get_mut(task_id).expect("task must exist: its items were just added to the call");
+            // Two concurrent calls with items of one task could arrive in any order.
+            debug_assert!(!state.in_call && *count > 0, "task is already in a call, or has no items in this call");
+            // Otherwise the next leader would deliver the abandoned items after these.
             debug_assert!(
                 !state.is_awaiting_dead_letter(),
-                "the next leader would tell what was given up after these items"
+                "call started before the task's dead letter was recorded"
             );
             state.in_call = true;
             if ctx.mutant(Mutant::HookCursorAdvancedBeforeResult) {
@@ -431,6 +453,7 @@ impl HookDispatcher {
         );
     }
 
+    /// Returns the feed's status for operators.
     pub fn state(&self) -> FeedState {
         let pending =
             self.tasks.by_id.values().map(|state| state.pending_to().saturating_sub(state.delivered_to)).sum();
@@ -438,7 +461,7 @@ impl HookDispatcher {
         FeedState { feed: self.config.feed, pending, more, counts, error: self.error.clone() }
     }
 
-    /// Nothing, when all is paid.
+    /// Returns a measure of the pending work, which is 0 when all tasks are completed.
     pub fn in_flight(&self) -> usize {
         let scans = usize::from(!self.task_scan.is_done() || !self.reported_conns_scan.is_done());
         self.tasks.by_id.len().max(self.tasks.memory_usage()) + self.calls.len() + scans

@@ -1,4 +1,5 @@
-//! Questions that wait for an answer from outside: whether a message may be sent (semantics 9.2.3), and whether a token is right.
+//! Calls interceptors: external services that decide whether a message may be sent (semantics 9.2.3) or whether a login
+//! token is valid. The SEND or login waits for the decision.
 
 use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, TokenCheck};
 use crate::ctx::{Ctx, Timer};
@@ -18,33 +19,36 @@ use core::time::Duration;
 use smallvec::SmallVec;
 use wukong_proto::{ReasonCode, Text};
 
-/// Whether anybody is asked about this message.
+/// Returns whether any interceptor must check this message.
 pub fn is_intercepted(ctx: &Ctx, event: &SendEvent) -> bool {
     let has_interceptor =
         ctx.config.hooks.interceptors.iter().any(|interceptor| interceptor.channel_types.contains(event.channel_type));
     has_interceptor && !event.system && !ctx.is_system_uid(&event.from_uid)
 }
 
-/// A message on its way through the checkers.
+/// A message that is passing through the chain of interceptors.
 #[derive(Clone, Debug)]
 struct Interception {
     job: Box<InterceptJob>,
-    /// Of the payload as it was sent.
+    /// Size of the original payload in bytes. Interceptors may replace the payload.
     bytes: usize,
-    /// Who is still to be asked, the next one last.
+    /// The interceptors that have not been called yet, in reverse order.
     remaining: SmallVec<[Receiver; 4]>,
-    /// Whether it passes if the one who is being asked does not answer.
+    /// Whether the message is allowed if the current interceptor gives no verdict.
     fail_open: bool,
+    /// Deadline for the whole chain.
     deadline: Instant,
 }
 
+/// The subject of an interceptor call.
 #[derive(Clone, Debug)]
 enum CallSubject {
     Send(Interception),
+    /// A login token, with the address that receives the verdict.
     Token(Address<u64>),
 }
 
-/// A call without an answer.
+/// An interceptor call that is in flight.
 #[derive(Clone, Debug)]
 struct InterceptorCall {
     to: Receiver,
@@ -53,23 +57,30 @@ struct InterceptorCall {
     timeout: Duration,
 }
 
-/// The messages of one sender. A burst of them must not be what everybody else's wait behind at the checker.
+/// The messages of one sender. Concurrency is limited per sender, so that one sender's burst does not delay other
+/// senders at the interceptor.
 #[derive(Clone, Debug, Default)]
 struct SenderQueue {
     in_flight: usize,
+    /// Messages that wait for the concurrency limit, oldest first.
     waiting: VecDeque<Box<InterceptJob>>,
+    /// Payload bytes of the waiting and in-flight messages.
     bytes: usize,
 }
 
-/// Spares senders the wait for a checker that does not answer. Failures that cost no time do not open it.
+/// Skips calls to an unresponsive interceptor, so that senders do not wait for the timeout. Fast failures do not open
+/// the breaker.
 #[derive(Clone, Debug)]
 struct CircuitBreaker {
     state: InterceptorState,
+    /// Number of slow failures since the last verdict.
     failures: u8,
-    /// All of them were about messages of this sender, who alone is kept away then.
+    /// Set if all counted failures were for messages from this sender. An open breaker then applies only to this
+    /// sender.
     only_sender: Option<Text>,
+    /// Time of the last verdict.
     responded_at: Instant,
-    /// While it is open: when the next call is let through.
+    /// While the breaker is open, the time at which the next call is allowed as a probe.
     probe_at: Instant,
 }
 
@@ -86,6 +97,7 @@ impl CircuitBreaker {
         Self { state, failures: 0, only_sender: None, responded_at: Instant(0), probe_at: Instant(0) }
     }
 
+    /// Returns whether a call may start. A skipped call is counted as unanswered.
     fn try_admit(&mut self, ctx: &Ctx, timeout: Duration, sender: Option<&Text>) -> bool {
         let is_open = self.state.breaker_open && (self.only_sender.is_none() || self.only_sender.as_ref() == sender);
         let is_probe_due = ctx.now.mono >= self.probe_at;
@@ -98,7 +110,8 @@ impl CircuitBreaker {
         true
     }
 
-    /// `verdict`: whether the checker said yes, or why it said nothing.
+    /// Records the result of a call. `verdict` is `Ok(true)` if allowed, `Ok(false)` if denied, or the error text if
+    /// the call failed.
     fn on_call_end(&mut self, ctx: &mut Ctx, call: &InterceptorCall, verdict: Result<bool, Text>) {
         let (now, state) = (ctx.now.mono, &mut self.state);
         match verdict {
@@ -107,7 +120,8 @@ impl CircuitBreaker {
                 (self.failures, self.responded_at) = (0, now);
             }
             Err(_) => {
-                // Whoever answers others is not dead, whatever one sender makes it think about.
+                // Do not count the failure if the interceptor has responded to another call in the meantime. It is
+                // alive, and only this message is slow.
                 let was_slow = now.since(call.started_at) >= call.timeout / 2 && call.started_at >= self.responded_at;
                 if was_slow {
                     let sender = if let CallSubject::Send(interception) = &call.subject {
@@ -132,15 +146,17 @@ impl CircuitBreaker {
     }
 }
 
-/// The questions of one shard.
+/// The interceptor calls and queued messages of one shard.
 #[derive(Clone, Debug)]
 pub struct Interceptors {
     calls: BTreeMap<HookId, InterceptorCall>,
     deadlines: BTreeSet<(Instant, HookId)>,
     breakers: BTreeMap<Receiver, CircuitBreaker>,
     senders: BTreeMap<Text, SenderQueue>,
-    /// Their messages, and their payloads' bytes. Logins have a bound of their own, so strangers take no room from messages.
+    /// Number of queued and in-flight messages. Token checks have their own limit, so unauthenticated clients cannot
+    /// use up the capacity for messages.
     message_count: usize,
+    /// Payload bytes of the queued and in-flight messages.
     bytes: usize,
     timer_at: Instant,
 }
@@ -161,6 +177,8 @@ impl Default for Interceptors {
 }
 
 impl Interceptors {
+    /// Queues a message for interception, or rejects it with `RateLimit` if the shard's or the sender's limit is
+    /// reached.
     pub fn on_send(&mut self, ctx: &mut Ctx, job: Box<InterceptJob>) {
         let (uid, bytes) = (job.message.from_uid.clone(), job.message.payload.len());
         let is_full = |message_count: usize, bytes: usize| {
@@ -183,7 +201,7 @@ impl Interceptors {
         self.start_queued(ctx, &uid);
     }
 
-    /// Those of a sender's messages whose turn it is.
+    /// Starts checking the queued messages of `uid`, up to the concurrency limit.
     fn start_queued(&mut self, ctx: &mut Ctx, uid: &Text) {
         let concurrency = limits::intercept_concurrency(ctx.config.shards);
         while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.in_flight < concurrency) {
@@ -213,13 +231,13 @@ impl Interceptors {
 
     fn finish(&mut self, ctx: &mut Ctx, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
         let sender =
-            self.senders.get_mut(&interception.job.message.from_uid).expect("it stays while it is asked about");
+            self.senders.get_mut(&interception.job.message.from_uid).expect("sender queue must exist while in flight");
         (sender.in_flight, sender.bytes) = (sender.in_flight - 1, sender.bytes - interception.bytes);
         (self.message_count, self.bytes) = (self.message_count - 1, self.bytes - interception.bytes);
         send_verdict(ctx, &interception.job, payload);
     }
 
-    /// Asks the next checker, or lets the message pass.
+    /// Calls the next interceptor, or allows the message if none is left.
     fn call_next(&mut self, ctx: &mut Ctx, mut interception: Interception) {
         while let Some(to) = interception.remaining.pop() {
             let Some(interceptor) = ctx.config.hooks.interceptors.iter().find(|interceptor| interceptor.receiver == to)
@@ -239,6 +257,7 @@ impl Interceptors {
         self.finish(ctx, &interception, Ok(interception.job.message.payload.clone()));
     }
 
+    /// Starts a token check, or responds with `Unavailable` if the circuit breaker is open.
     pub fn on_token(&mut self, ctx: &mut Ctx, reply_to: Address<u64>, check: Box<TokenCheck>) {
         let (to, timeout) = (Receiver::TOKEN_CHECK, ctx.config.hooks.token_check.unwrap_or_default());
         if self.breaker(to).try_admit(ctx, timeout, None) {
@@ -267,7 +286,7 @@ impl Interceptors {
         ctx.arm(Timer::Interceptors, &mut self.timer_at, at);
     }
 
-    /// False: it is no call of these.
+    /// Handles the result of a hook call. Returns `false` if `id` is not an interceptor call in flight.
     pub fn on_result(&mut self, ctx: &mut Ctx, id: HookId, result: &HookResult) -> bool {
         let Some(call) = self.calls.remove(&id) else { return false };
         self.deadlines.remove(&(call.started_at + call.timeout, id));
@@ -298,14 +317,16 @@ impl Interceptors {
         true
     }
 
+    /// Applies one interceptor's verdict to a message. `result` is `None` if the call failed.
     fn on_verdict(&mut self, ctx: &mut Ctx, mut interception: Interception, result: Option<&HookResult>) {
         match result {
             Some(HookResult::Denied(reason)) => {
-                // A refusal must not read as a promise.
+                // A denial must not reach the client with a code that looks like success.
                 let reason = if reason.0 <= ReasonCode::SUCCESS.0 { ReasonCode::NOT_ALLOW_SEND } else { *reason };
                 return self.finish(ctx, &interception, Err(reason));
             }
-            // No failure, which might let the message pass as it was.
+            // Reject the message directly. Treating this as a failed call could let the original payload pass (fail
+            // open).
             Some(HookResult::Allowed(Some(payload))) if payload.len() > limits::PAYLOAD_MAX => {
                 return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
             }
@@ -326,6 +347,7 @@ impl Interceptors {
         }
     }
 
+    /// Returns the status of every configured interceptor, including the token check.
     pub fn states(&self, ctx: &Ctx) -> Vec<InterceptorState> {
         let hooks = &ctx.config.hooks;
         let receivers = hooks
@@ -338,7 +360,7 @@ impl Interceptors {
             .collect()
     }
 
-    /// Nothing, when all are answered.
+    /// Returns a measure of the pending work, which is 0 when all checks have finished.
     pub fn in_flight(&self) -> usize {
         self.calls.len() + self.senders.len() + self.message_count + self.bytes
     }

@@ -1,8 +1,11 @@
-//! Back ends are told, and asked (docs/guide/hooks.md).
+//! Hooks: notifications to backends, and interceptor calls that ask backends for a decision (docs/guide/hooks.md).
 //!
-//! What is owed to a receiver is a *debt*: a row of a slot that names places, such as seqs of a log. Channels, events and this room
-//! propose debts; a [`HookDispatcher`] for each feed learns of them when they are applied, or from the disk when a slot begins to be led here.
-//! So nothing is told that the next leader would not know of, and nothing is forgotten before the receiver has accepted it.
+//! A pending notification is a *hook task*: a row in a slot that names a range of positions, such as seqs of a channel
+//! log. Channels, message events and this module propose hook tasks. Each feed has a `HookDispatcher`, which learns of
+//! tasks when they are applied, or from disk when this shard becomes the slot's leader.
+//!
+//! The next leader therefore knows every task that is being delivered. A task is retained until the receiver accepts it
+//! or it becomes a dead letter.
 
 mod backoff;
 mod dispatcher;
@@ -31,11 +34,12 @@ use dispatcher::HookDispatcher;
 use task_updates::TaskUpdates;
 use wukong_proto::Text;
 
-/// The feeds of one shard.
+/// The hook feeds of one shard. A feed delivers one kind of event to one receiver.
 #[derive(Clone, Debug)]
 pub struct Feeds {
     dispatchers: BTreeMap<Feed, HookDispatcher>,
     updates: TaskUpdates,
+    /// Whether `RunKey::Feeds` is in the run queue.
     scheduled: bool,
     shutting_down: bool,
     timer_at: Instant,
@@ -54,9 +58,10 @@ impl Feeds {
         }
     }
 
-    /// `ctx` has another configuration.
+    /// Applies a new hook configuration, which is already set in `ctx`.
     pub fn on_config(&mut self, ctx: &mut Ctx, users: &Users) {
-        // A courier whose feed has gone stays, and rests: it knows what was accepted and is not recorded yet.
+        // The dispatcher of a removed feed is disabled but retained, because it knows which items were accepted but are
+        // not recorded yet.
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.enabled = false);
         for config in &ctx.config.hooks.feeds {
             let dispatcher = self.dispatchers.entry(config.feed).or_insert_with(|| {
@@ -81,7 +86,7 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// The registry of a slot that is led here says who is online.
+    /// Reconciles the status feeds after the presence registry of a slot that this shard leads has been rebuilt.
     pub fn on_presence_rebuilt(&mut self, ctx: &mut Ctx, users: &Users, slot: SlotId) {
         self.dispatchers
             .values_mut()
@@ -89,14 +94,14 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Its next leader goes on from what is recorded.
+    /// Drops the in-memory state for `slot`. The next leader continues from the committed hook tasks.
     pub fn on_leadership_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.updates.on_leadership_lost(slot);
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_leadership_lost(slot));
         self.schedule(ctx);
     }
 
-    /// A slot applied changes of debts.
+    /// Handles the hook task changes that `slot` has applied. Does nothing unless this shard leads the slot.
     pub fn on_tasks_changed(&mut self, ctx: &mut Ctx, slot: SlotId, changed: Vec<ChangedHookTask>) {
         if !self.updates.is_leader(slot) {
             return;
@@ -106,18 +111,18 @@ impl Feeds {
         }
     }
 
-    /// Messages of this channel were deleted: no call that begins from now on has them.
+    /// Handles the deletion of messages in `channel`. Calls that start from now on do not contain the deleted messages.
     pub fn on_deletions(&mut self, channel: &ChannelKey) {
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.mark_stale(channel));
     }
 
-    /// A command that this room proposed has its outcome.
+    /// Handles the outcome of a slot command that this module proposed.
     pub fn on_applied(&mut self, ctx: &mut Ctx) {
         self.updates.on_applied();
         self.schedule(ctx);
     }
 
-    /// A connection with its device flag came or went.
+    /// Records a connect (`online`) or disconnect for the status feeds. `conn` is the connection and its device flag.
     pub fn on_status(&mut self, ctx: &mut Ctx, uid: &Text, conn: (ConnRef, u8), online: bool) {
         for config in ctx.config.hooks.feeds_of(FeedKind::Status) {
             self.updates.add_status(ctx, config.feed.to, uid.clone(), Some((conn, online)));
@@ -125,36 +130,40 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Something is to be told that is not stored.
+    /// Queues an item that is not stored. It is delivered from memory only.
     pub fn on_transient(&mut self, ctx: &mut Ctx, feed: Feed, item: HookItem) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, _| dispatcher.tasks.add_transient(ctx, item));
     }
 
+    /// Handles the response to a feed's log read.
     pub fn on_read(&mut self, ctx: &mut Ctx, feed: Feed, read_id: u64, response: ReadResponse) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_read(ctx, updates, read_id, response));
     }
 
-    /// A page of a feed's rows of this table was read; `None` = the store could not.
+    /// Handles a page of a feed's rows from `table`. `results` is `None` if the read failed.
     pub fn on_rows(&mut self, ctx: &mut Ctx, feed: Feed, table: u8, results: Option<Vec<QueryResult>>) {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_rows(ctx, updates, table, results));
     }
 
+    /// Handles the result of a call to a receiver.
     pub fn on_result(&mut self, ctx: &mut Ctx, id: HookId, result: &HookResult) {
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_result(ctx, &mut self.updates, id, result));
         self.schedule(ctx);
     }
 
-    /// The receiver accepted something of another shard.
+    /// Records that the feed's receiver accepted a call from another shard at `at`.
     pub fn on_receiver_healthy(&mut self, ctx: &mut Ctx, feed: Feed, at: Instant) {
         self.with_dispatcher(ctx, feed, |dispatcher, _, _| dispatcher.throttle.on_receiver_healthy(at));
     }
 
-    /// Calls that are under way are waited for within `SHUTDOWN_GRACE`, so that the next process does not repeat them.
+    /// Starts a graceful shutdown. The shard waits up to `SHUTDOWN_GRACE` for calls in flight, so that the next process
+    /// does not repeat them.
     pub fn shutdown(&mut self, ctx: &mut Ctx) {
         self.shutting_down = true;
         self.schedule(ctx);
     }
 
+    /// Returns whether no call, task update or scheduled run is left.
     pub fn is_shut_down(&self) -> bool {
         !self.scheduled && self.updates.in_flight() == 0 && self.dispatchers.values().all(HookDispatcher::is_shut_down)
     }
@@ -164,7 +173,7 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Does what is due.
+    /// Runs all dispatchers, proposes the task updates that are due, and sets the timer for the next run.
     pub fn run(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.scheduled = false;
         let mut next_run_at = Instant::NEVER;
@@ -175,11 +184,12 @@ impl Feeds {
         ctx.arm(Timer::Feeds, &mut self.timer_at, next_run_at);
     }
 
+    /// Returns the status of every configured feed.
     pub fn states(&self) -> Vec<FeedState> {
         self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::state).collect()
     }
 
-    /// What feeds have under way, or wait for.
+    /// Returns the named in-flight counters of the feeds.
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         let pending =
             self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::in_flight).sum();
@@ -205,9 +215,11 @@ impl Feeds {
     }
 }
 
+/// The result that is assumed for a call that has timed out.
 const TIMED_OUT: HookResult = HookResult::Failed(Text::from_static("no answer in time"));
 
-/// Why a call that did not succeed failed, for operators. Never empty.
+/// Returns the error text of a failed call for operators. The text is never empty and has at most `HOOK_ERROR_MAX`
+/// bytes.
 fn error_text(result: &HookResult) -> Text {
     match result {
         HookResult::Failed(message) | HookResult::Unavailable(message) if !message.is_empty() => {

@@ -1,5 +1,7 @@
-//! Who is not online for a message (semantics 5.10). The authority of the recipients says so when it accepts a push; the channel
-//! gathers what all of them said, so that a receiver hears once of a message.
+//! Finds the offline recipients of a message and reports them to the offline feeds (semantics 5.10).
+//!
+//! Each user authority reports its offline recipients when it accepts a push. The channel merges these reports, so that
+//! a receiver is notified once per message.
 
 use crate::api::hooks::HookItem;
 use crate::config::FeedConfig;
@@ -19,8 +21,9 @@ use core::ops::Range;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
+/// Returns whether the feed reports this message.
 fn is_reportable(ctx: &Ctx, config: &FeedConfig, record: &Record) -> bool {
-    // Bots that answered machines would never stop.
+    // Bots do not get messages from plugins or system accounts, because automatic replies could loop forever.
     let is_automated = || record.extras.as_ref().is_some_and(|e| e.by_plugin) || ctx.is_system_uid(&record.from_uid);
     config.accepts_record(record) && !(config.bots.is_some() && is_automated())
 }
@@ -31,13 +34,13 @@ fn is_recipient(ctx: &Ctx, record: &Record, uid: &Text) -> bool {
     !is_sender && record.is_visible_to(uid)
 }
 
-/// Who of a push's users is absent for any of its messages.
+/// Returns the recipients of `push` that are offline for at least one of its messages, or `None` if there are none.
 pub fn find_in_push(ctx: &Ctx, users: &Users, push: &Push) -> Option<Box<OfflineRecipients>> {
     let recipients = find_recipients(ctx, users, &push.uids, &push.deliveries);
     (!recipients.is_empty()).then(|| Box::new(OfflineRecipients { deliveries: push.deliveries.clone(), recipients }))
 }
 
-/// The same of these users and messages.
+/// Returns, for each offline feed, the users in `uids` that are offline for at least one of `deliveries`.
 pub fn find_recipients(
     ctx: &Ctx,
     users: &Users,
@@ -66,7 +69,7 @@ pub fn find_recipients(
     recipients
 }
 
-/// What a receiver is told of one message, for which these were absent.
+/// Builds the hook item for one message and its offline recipients. Returns `None` if there is nothing to report.
 pub(super) fn build_item(
     ctx: &Ctx,
     config: &FeedConfig,
@@ -80,7 +83,9 @@ pub(super) fn build_item(
     should_report.then(|| HookItem::Offline { channel: channel.clone(), record: record.clone(), to: recipients })
 }
 
-/// All authorities have accepted a push. What is not stored of it goes to the feeds at once; the debts for the rest are returned.
+/// Reports the offline recipients of a push that all user authorities have accepted.
+///
+/// Messages that are not stored go to the feeds immediately. Returns the hook task changes for the stored messages.
 pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Vec<HookChange> {
     let OfflineRecipients { deliveries, recipients } = offline;
     report_transient(ctx, deliveries, recipients);
@@ -89,7 +94,8 @@ pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Ve
     build_task_changes(ctx, (&first.channel, generation), &(first.record.seq..last.record.seq + 1), recipients)
 }
 
-/// The lists that feeds are told, and whether each is the last of its feed.
+/// Splits `recipients` by feed into sorted chunks of at most `OFFLINE_RECIPIENTS_MAX`. The flag is `true` for the last
+/// chunk of each feed.
 fn chunk_by_feed<'a>(
     ctx: &'a Ctx,
     recipients: &[(Feed, OfflineRecipient)],
@@ -110,7 +116,7 @@ fn chunk_by_feed<'a>(
     chunks
 }
 
-/// Tells the feeds who was absent for those of the messages that are not stored.
+/// Reports the offline recipients of the messages in `deliveries` that are not stored.
 pub fn report_transient(ctx: &mut Ctx, deliveries: &Deliveries, recipients: &[(Feed, OfflineRecipient)]) {
     let transient = || deliveries.iter().filter(|d| d.record.seq == 0 && d.event.is_none());
     if transient().next().is_none() {
@@ -124,7 +130,7 @@ pub fn report_transient(ctx: &mut Ctx, deliveries: &Deliveries, recipients: &[(F
     notifications.into_iter().for_each(|notification| ctx.notify(ctx.me(), notification));
 }
 
-/// What is owed to the feeds for these seqs of a channel's generation.
+/// Builds the changes that enqueue offline hook tasks for `seqs` in one generation of a channel.
 pub fn build_task_changes(
     ctx: &Ctx,
     (channel, generation): (&ChannelKey, u64),

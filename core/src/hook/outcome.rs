@@ -1,4 +1,8 @@
-//! What follows from how a call ended: debts are paid, calls are halved, an item becomes a suspect, and at last a dead letter.
+//! Handles the results of calls to receivers.
+//!
+//! Accepted items are marked as delivered. After a failure, the batch size is halved until an item fails in a call of
+//! its own. That item becomes a *poison candidate* and is retried alone, in *probes*. It becomes a dead letter if it
+//! continues to fail while the receiver accepts other items, or if it exceeds the max retry age.
 
 use super::backoff::{ExponentialBackoff, exponential_delay};
 use super::dispatcher::{HookDispatcher, NotifyCall};
@@ -18,6 +22,7 @@ use core::time::Duration;
 use wukong_proto::Text;
 
 impl HookDispatcher {
+    /// Handles the result of call `id`. Does nothing if the call does not belong to this dispatcher.
     pub fn on_result(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, id: HookId, result: &HookResult) {
         let Some(call) = self.calls.remove(&id) else { return };
         let error = if *result == HookResult::Accepted { Text::EMPTY } else { super::error_text(result) };
@@ -54,7 +59,8 @@ impl HookDispatcher {
         }
         let (at, me) = (ctx.now.mono, ctx.me());
         self.throttle.on_accepted(&self.config, at);
-        // A suspect may be all that another shard has for this receiver.
+        // Report the success to the other shards. A shard whose only item is a poison candidate cannot otherwise know
+        // that the receiver is healthy.
         if at >= self.next_health_report_at {
             self.next_health_report_at = at + limits::HOOK_HEALTHY_REPORT_INTERVAL;
             for shard in ctx.local_shards().filter(|shard| *shard != me) {
@@ -63,12 +69,13 @@ impl HookDispatcher {
         }
     }
 
-    /// `blamed`: its items may be the cause.
+    /// Handles a failed call. `may_be_poison` is `true` if the call's items may have caused the failure, and `false` if
+    /// the receiver was unavailable.
     fn on_failed(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, call: &NotifyCall, may_be_poison: bool) {
         let (now, dead_lettered_before) = (ctx.now.mono, self.tasks.counts.dead_lettered);
         let item_count: usize = call.parts.iter().map(|(_, count)| count).sum();
         self.tasks.counts.failed_calls += 1;
-        // Or each try of an outage would read one more debt into memory.
+        // Otherwise every retry during an outage would read one more task into memory.
         self.throttle.newest_first &= may_be_poison;
         if may_be_poison && !call.is_probe {
             self.throttle.halve_batch_size(item_count);
@@ -85,13 +92,16 @@ impl HookDispatcher {
             self.retry_or_abandon(ctx, updates, *task_id);
         }
         let backoff = if call.is_probe { &mut self.throttle.probe_backoff } else { &mut self.throttle.call_backoff };
-        // Others may be beyond the horizon, too, and each needs a try that fails.
+        // More items may be past the max retry age, and each needs a failed call before it is abandoned. Reset the
+        // backoff to process them quickly.
         if self.tasks.counts.dead_lettered > dead_lettered_before {
             *backoff = ExponentialBackoff::default();
         }
         backoff.on_failure(&self.config, call.started_at, now);
     }
 
+    /// Schedules a retry for a task whose call failed, or abandons its first items if they are too old or have failed
+    /// too often.
     fn retry_or_abandon(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, task_id: u64) {
         let (now, max_retry_age) = (ctx.now.mono, self.config.max_retry_age);
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
@@ -100,7 +110,7 @@ impl HookDispatcher {
             count_over_age(ctx, state, if in_startup_grace { Duration::MAX } else { max_retry_age }),
             state.poison_failures,
         ) {
-            // First again: the halves of a call are tried before others join them.
+            // Requeue at the front, so that the halves of the failed call are retried before other items.
             (0, None) => return self.tasks.ready.push(task_id, state, true),
             (0, Some(poison_failures)) if poison_failures < limits::HOOK_POISON_FAILURES_MAX => {
                 return self.tasks.delay(
@@ -120,7 +130,8 @@ impl HookDispatcher {
         self.tasks.requeue(task_id);
     }
 
-    /// Places up to this one are not tried any more: they become a dead letter, or are lost if they are not stored.
+    /// Stops retrying the task's positions up to and including `up_to`. Stored items become a dead letter. Transient
+    /// items are counted as lost.
     pub fn abandon(
         &mut self,
         ctx: &mut Ctx,
@@ -161,7 +172,7 @@ fn first_items(state: &TaskState, count: usize) -> impl Iterator<Item = &HookIte
     state.items.iter().take(count).map(|(_, item)| item)
 }
 
-/// How many of an account's first items are beyond their horizon.
+/// Returns how many items at the front of the task have reached the max retry age.
 fn count_over_age(ctx: &Ctx, state: &TaskState, max_retry_age: Duration) -> usize {
     let since_ms = match &state.source {
         TaskSource::Stored { task, .. } => task.since_ms,

@@ -1,4 +1,5 @@
-//! Reads a feed's rows of one table, page by page, in those slots of which memory may not know them all. Slots take turns.
+//! Loads a feed's rows from one table, page by page, for the slots that may have rows that are not in memory. Slots are
+//! scanned round-robin.
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::{Feed, SlotId};
@@ -11,29 +12,32 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// The progress of the scan of one slot.
 #[derive(Clone, Debug)]
 struct SlotScan {
     slot: SlotId,
-    /// Where it goes on; `None`: at the beginning.
+    /// The first key of the next page, or `None` to start at the beginning.
     from: Option<Bytes>,
-    /// Another one follows, for a row that this one may have gone by.
+    /// Whether another scan must follow, because this one may already have passed a new row.
     rescan: bool,
 }
 
-/// See the module.
+/// Scans one table of one feed, with at most one page in flight.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableScanner {
     queue: VecDeque<SlotScan>,
     loading: bool,
-    /// Whose page is being read, unless the slot was lost meanwhile.
+    /// The scan whose page is being loaded. `None` if there is no load or the slot's leadership was lost during the
+    /// load.
     current: Option<SlotScan>,
-    /// Rows that changed since that page was asked for: it has them as they were.
+    /// Keys of the rows that changed after the page was requested. The page may contain stale versions of them.
     changed_keys: BTreeSet<Bytes>,
+    /// Earliest time for the next load.
     not_before: Instant,
 }
 
 impl TableScanner {
-    /// The slot has a row that memory has not.
+    /// Schedules a scan of `slot`, which has a row that is not in memory.
     pub fn request_scan(&mut self, slot: SlotId) {
         if let Some(scan) = self.current.as_mut().filter(|scan| scan.slot == slot) {
             scan.rescan = true;
@@ -49,6 +53,7 @@ impl TableScanner {
         self.current.take_if(|scan| scan.slot == slot);
     }
 
+    /// Records that a row has changed, so that it is removed from the page in flight.
     pub fn on_changed(&mut self, key: &Bytes) {
         if self.loading {
             self.changed_keys.insert(key.clone());
@@ -59,7 +64,7 @@ impl TableScanner {
         self.queue.is_empty() && !self.loading
     }
 
-    /// Asks for the next page, or says when it may.
+    /// Starts loading the next page. Returns the time at which to try again if it is too early, and `NEVER` otherwise.
     pub fn load_next_page(&mut self, ctx: &mut Ctx, feed: Feed, table: u8) -> Instant {
         let Some(scan) = self.queue.front().filter(|_| !self.loading) else { return Instant::NEVER };
         if ctx.now.mono < self.not_before {
@@ -74,7 +79,8 @@ impl TableScanner {
         Instant::NEVER
     }
 
-    /// The rows of the page that are still as it has them.
+    /// Handles a loaded page and returns its slot and the rows that have not changed since the load started. Returns
+    /// `None` if the read failed or the leadership was lost.
     pub fn on_page(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Option<(SlotId, Vec<(Bytes, Bytes)>)> {
         self.loading = false;
         let changed_keys = core::mem::take(&mut self.changed_keys);
@@ -87,7 +93,8 @@ impl TableScanner {
         };
         let more = ctx.mutate(Mutant::HookTasksFirstPageOnly, more, false);
         if let Some((last_key, _)) = rows.last() {
-            // Most of them may be in memory already, and reading them again and again would keep the shard busy.
+            // Limit the scan rate. Most rows may already be in memory, and reading them continuously would keep the
+            // shard busy.
             self.not_before = ctx.now.mono + limits::HOOK_LINGER;
             if more {
                 self.queue.push_back(SlotScan { from: Some(keys::after(last_key)), ..scan });

@@ -1,9 +1,12 @@
-//! The debts of one feed in memory. An account is at one place at a time, and in at most one call: that keeps the order of its items.
+//! The in-memory state of one feed's hook tasks.
+//!
+//! A task is in exactly one of the stages below and in at most one call, which keeps its items in order.
 //!
 //! ```text
-//! idle ─► due ─► being read ─► ready ─► in a call ─► accepted: idle, due or ready;  failed with others: ready
-//!                    ▲                      │ failed alone
-//!                suspects ◄── resting ◄─────┴─► given up: idle until the dead letter is recorded
+//! idle ─► read queue ─► being read ─► ready ─► in a call ─┬─► accepted: idle, read queue or ready
+//!                           ▲                             ├─► failed with other items: ready
+//!                   poison candidates ◄───── delayed ◄────┼── failed alone
+//!                                                         └─► abandoned: idle until the dead letter is recorded
 //! ```
 
 use super::offline;
@@ -23,7 +26,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a receiver is told of a debt, with the place of each. `records` are those of its log that were read.
+/// Builds the items of `task`, each with its position. For a log task, `records` holds the messages that were read from
+/// the log.
 pub fn task_items(ctx: &Ctx, config: &FeedConfig, task: &HookTask, records: Vec<Record>) -> VecDeque<(u64, HookItem)> {
     match &task.subject {
         TaskSubject::Log { channel, offline, .. } => {
@@ -44,7 +48,7 @@ pub fn task_items(ctx: &Ctx, config: &FeedConfig, task: &HookTask, records: Vec<
     }
 }
 
-/// In memory or in a call, about.
+/// Returns the approximate size of `item` in bytes, in memory or in a call.
 pub(super) fn item_bytes(item: &HookItem) -> usize {
     limits::ENTRY_OVERHEAD
         + match item {
@@ -57,68 +61,76 @@ pub(super) fn item_bytes(item: &HookItem) -> usize {
         }
 }
 
-/// Where the items of an account come from.
+/// The source of a task's items.
 #[derive(Clone, Debug)]
 pub(super) enum TaskSource {
-    /// The row as it was last applied.
+    /// A hook task row, as last applied by its slot.
     Stored { slot: SlotId, key: Bytes, task: HookTask },
-    /// One item that is not stored, at place 1.
+    /// A single item that is not stored. Its position is 1.
     Transient { item: Box<HookItem>, expires_at: Instant },
 }
 
-/// One debt, and how far paying it has come.
+/// One hook task and its delivery progress.
 #[derive(Clone, Debug)]
 pub(super) struct TaskState {
     pub source: TaskSource,
-    /// Ahead of the row's until that is recorded.
+    /// The last position that needs no further delivery. It is ahead of the row's value until the update has been
+    /// applied.
     pub delivered_to: u64,
-    /// The last place that was given up. Until the row says so too, nothing behind it is told: whoever leads next would find it still
-    /// owed, and tell it after later ones.
+    /// The last abandoned position. No later item is delivered until the row reflects this. Otherwise the next leader
+    /// would find the abandoned items still pending and deliver them out of order.
     pub dead_lettered_to: u64,
-    /// What there is to tell of the places up to `read_to`.
+    /// The undelivered items up to `read_to`, each with its position.
     pub items: VecDeque<(u64, HookItem)>,
+    /// The last position that has been read.
     pub read_to: u64,
-    /// Its first item is a suspect: it failed alone, and so often after the receiver had accepted something else.
+    /// `Some` if the first item is a poison candidate, which means that it failed in a call of its own. The value
+    /// counts the failures that happened after the receiver had accepted other items.
     pub poison_failures: Option<u8>,
-    /// The place that they are of. Later status lines can push a suspect out, also during its call.
+    /// The position that `poison_failures` refers to. Newer status lines can evict a poison candidate, even during its
+    /// call.
     poison_position: u64,
-    /// What the receiver accepted before this says nothing about it.
+    /// Time of the last single-item failure, or of the task's creation. Only calls accepted after this time show that
+    /// the item is the cause.
     pub failed_at: Instant,
-    /// Reads in a row that found damage.
+    /// Number of consecutive reads that found corrupt data.
     pub corrupt_reads: u8,
     pub in_call: bool,
-    /// Some of its items may have been deleted since they were read.
+    /// Whether some of `items` may have been deleted since they were read.
     pub stale: bool,
+    /// Whether the task is in no queue because it has nothing to deliver or waits for its dead letter to be recorded.
     idle: bool,
-    /// Its part of `Accounts::memory_units`.
+    /// This task's contribution to `TaskTable::memory_units`.
     memory_units: [usize; 2],
 }
 
 impl TaskState {
+    /// Returns the last position of the task.
     pub const fn pending_to(&self) -> u64 {
         if let TaskSource::Stored { task, .. } = &self.source { task.pending_to } else { 1 }
     }
 
-    /// See [`Self::given_up`].
+    /// Returns whether a dead letter of this task has not been recorded yet. See [`Self::dead_lettered_to`].
     pub const fn is_awaiting_dead_letter(&self) -> bool {
         matches!(&self.source, TaskSource::Stored { task, .. } if task.delivered_to < self.dead_lettered_to)
     }
 
-    /// Its first `count` items are done with. Returns the last place that is done with them.
+    /// Removes the first `count` items. Returns the position before the next item, or `read_to` if no item is left.
     pub fn remove_first(&mut self, count: usize) -> u64 {
         self.items.drain(..count);
         self.items.front().map_or(self.read_to, |(position, _)| position - 1)
     }
 
-    /// Its first item failed alone; `counts`: after the receiver had accepted something else.
+    /// Records that the first item failed in a call of its own. `is_counted` is `true` if the receiver had accepted
+    /// other items since the previous failure.
     pub fn record_poison_failure(&mut self, is_counted: bool) {
-        debug_assert!(!self.items.is_empty(), "items stay in memory during their call");
+        debug_assert!(!self.items.is_empty(), "items must stay in memory during their call");
         let position = self.items.front().map_or(0, |(position, _)| *position);
         let previous = self.poison_failures.filter(|_| self.poison_position == position).unwrap_or(0);
         (self.poison_position, self.poison_failures) = (position, Some(previous + u8::from(is_counted)));
     }
 
-    /// Places up to this one are owed no more.
+    /// Marks the positions up to and including `up_to` as delivered.
     pub fn advance(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, up_to: u64) {
         if up_to > self.delivered_to {
             self.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
@@ -126,7 +138,7 @@ impl TaskState {
         }
     }
 
-    /// Changes its row, if it has one.
+    /// Queues a change of the task's row. Does nothing for a transient task.
     pub fn record_change(&self, ctx: &Ctx, updates: &mut TaskUpdates, make_change: impl FnOnce(Bytes) -> HookChange) {
         if let TaskSource::Stored { slot, key, .. } = &self.source {
             updates.add(ctx, *slot, make_change(keys::hook::task_name(key)), limits::HOOK_LINGER);
@@ -134,12 +146,14 @@ impl TaskState {
     }
 }
 
-/// Accounts whose items are in memory.
+/// Queue of the tasks whose items are in memory and ready for a call.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadyQueue {
-    /// Number of the account, of its items, and of their bytes.
+    /// Entries of (task ID, item count, size in bytes).
     queue: VecDeque<(u64, usize, usize)>,
+    /// Total number of items.
     pub items: usize,
+    /// Total size of the items in bytes.
     pub bytes: usize,
 }
 
@@ -157,23 +171,30 @@ impl ReadyQueue {
     }
 }
 
-/// See the module. Queues may name accounts that have gone: no number is used twice.
+/// The tasks of one feed and the queues that they move through. Queues may contain IDs of removed tasks, which is safe
+/// because IDs are never reused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TaskTable {
     pub by_id: BTreeMap<u64, Box<TaskState>>,
     by_key: BTreeMap<Bytes, u64>,
     last_id: u64,
-    /// The room that rows take, in debts: ordinary ones, and those with a suspect.
+    /// Memory used by task rows, as `[regular tasks, tasks with a poison candidate]`. A row counts as one unit, plus
+    /// one per `HOOK_TASK_UNIT_BYTES`.
     memory_units: [usize; 2],
+    /// Stored tasks that need their next items read.
     pub read_queue: VecDeque<u64>,
-    /// Due, and not stored: a call that rings must not wait behind a backlog.
+    /// Transient tasks that need their item read. They have their own queue so that urgent items, such as the signal
+    /// for an incoming voice call, do not wait behind a backlog.
     pub transient_read_queue: VecDeque<u64>,
     last_read_was_transient: bool,
     pub ready: ReadyQueue,
+    /// Tasks that wait for a retry, as (retry time, task ID).
     delayed: BTreeSet<(Instant, u64)>,
+    /// Tasks whose first item is due for a probe.
     pub poison_candidates: VecDeque<u64>,
-    /// Those that are not stored, by their end; and their bytes.
+    /// Transient tasks, as (expiry time, task ID).
     transient_expiries: BTreeSet<(Instant, u64)>,
+    /// Total size of the transient items in bytes.
     transient_bytes: usize,
     pub counts: FeedCounts,
 }
@@ -183,18 +204,20 @@ impl TaskTable {
         self.by_key.contains_key(key)
     }
 
-    /// The room that is taken. Suspects have some of their own, or a few could keep all others out.
+    /// Returns the memory usage in units. Tasks with a poison candidate have a separate allowance, so that they cannot
+    /// crowd out all other tasks.
     pub const fn memory_usage(&self) -> usize {
         self.memory_units[0] + self.memory_units[1].saturating_sub(limits::HOOK_TASKS_MAX)
     }
 
-    /// What is ready makes a small call, and none of its accounts has more to read, which it does only after that call.
+    /// Returns whether it is useful to delay the next call: the ready items make only a small batch, and no ready task
+    /// has unread items. Such a task would not read them until after the call.
     pub fn can_wait_for_more(&self) -> bool {
         let mut ready = self.ready.queue.iter().filter_map(|(task_id, ..)| self.by_id.get(task_id));
         self.ready.items < limits::HOOK_BATCH as usize && ready.all(|state| state.read_to >= state.pending_to())
     }
 
-    /// The next one to read. What is stored and what is not take turns.
+    /// Removes and returns the next task to read. Stored and transient tasks alternate.
     pub fn next_to_read(&mut self) -> Option<u64> {
         self.last_read_was_transient =
             !self.transient_read_queue.is_empty() && (!self.last_read_was_transient || self.read_queue.is_empty());
@@ -224,7 +247,7 @@ impl TaskTable {
         self.last_id
     }
 
-    /// A row as it is now; `None`: it has gone.
+    /// Updates the table to match the current row for `key`. `task` is `None` if the row was deleted.
     pub fn sync_row(&mut self, ctx: &Ctx, slot: SlotId, key: Bytes, task: Option<HookTask>) {
         match (self.by_key.get(&key).copied(), task) {
             (None, None) => {}
@@ -236,7 +259,7 @@ impl TaskTable {
             }
             (Some(task_id), Some(task)) => {
                 let Some(state) = self.by_id.get_mut(&task_id) else { return };
-                // Status lines that later ones pushed out.
+                // The row is ahead of memory if newer status lines evicted undelivered ones.
                 self.counts.lost += task.delivered_to.saturating_sub(state.delivered_to);
                 state.delivered_to = state.delivered_to.max(task.delivered_to);
                 state.source = TaskSource::Stored { slot, key, task };
@@ -247,6 +270,7 @@ impl TaskTable {
         }
     }
 
+    /// Adds a task for an item that is not stored, or counts the item as lost if the transient buffer is full.
     pub fn add_transient(&mut self, ctx: &Ctx, item: HookItem) {
         if self.transient_bytes + item_bytes(&item) > limits::HOOK_TRANSIENT_BYTES_MAX {
             self.counts.lost += 1;
@@ -278,7 +302,7 @@ impl TaskTable {
         task_ids.into_iter().for_each(|task_id| self.remove(task_id));
     }
 
-    /// Messages of this channel were deleted.
+    /// Marks the tasks of a channel as stale after some of its messages were deleted.
     pub fn mark_stale(&mut self, key: &ChannelKey) {
         for state in self.by_id.values_mut() {
             if let TaskSource::Stored { task: HookTask { subject: TaskSubject::Log { channel, .. }, .. }, .. } =
@@ -289,7 +313,8 @@ impl TaskTable {
         }
     }
 
-    /// Of an account that is nowhere. True: its items are to be read again, and it is filed for that.
+    /// If the task is stale, drops its items, requeues it for another read and returns `true`. The task must not be in
+    /// any queue.
     pub fn drop_stale_items(&mut self, task_id: u64) -> bool {
         let Some(state) = self.by_id.get_mut(&task_id).filter(|state| state.stale && !state.items.is_empty()) else {
             return false;
@@ -299,7 +324,8 @@ impl TaskTable {
         true
     }
 
-    /// An account that is nowhere goes where it belongs.
+    /// Puts a task into the queue that matches its state, and updates its memory accounting. The task must not be in
+    /// any queue.
     pub fn requeue(&mut self, task_id: u64) {
         let Some(state) = self.by_id.get_mut(&task_id) else { return };
         let previous = core::mem::take(&mut state.memory_units);
@@ -323,7 +349,7 @@ impl TaskTable {
         }
     }
 
-    /// It is left alone for a while, and holds no items meanwhile.
+    /// Delays a task until `retry_at` and frees its items.
     pub fn delay(&mut self, task_id: u64, retry_at: Instant) {
         if let Some(state) = self.by_id.get_mut(&task_id) {
             state.items = VecDeque::new();
@@ -331,7 +357,7 @@ impl TaskTable {
         }
     }
 
-    /// Ends rests, and gives up what is not stored, as far as it is time. Returns when there is more of that.
+    /// Requeues the delayed tasks that are due and drops expired transient tasks. Returns the next such deadline.
     pub fn on_tick(&mut self, now: Instant) -> Instant {
         while let Some((_, task_id)) = self.delayed.first().copied().filter(|(at, _)| *at <= now) {
             self.delayed.pop_first();
@@ -344,13 +370,13 @@ impl TaskTable {
                 break;
             }
             self.transient_expiries.pop_first();
-            // Of one in a call its answer decides.
+            // If the task is in a call, the call's result decides whether it is lost.
             if self.by_id.get(&task_id).is_some_and(|state| !state.in_call) {
                 self.counts.lost += 1;
                 self.remove(task_id);
             }
         }
-        // In an outage nobody else takes them out.
+        // Remove the IDs of dropped tasks. During an outage, nothing else pops this queue.
         while self.transient_read_queue.pop_front_if(|task_id| !self.by_id.contains_key(task_id)).is_some() {}
         next_deadline
     }

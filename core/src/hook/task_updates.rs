@@ -1,4 +1,4 @@
-//! Changes of debts on their way into the logs of the slots that are led here. They gather for a moment, and keep their order.
+//! Buffers changes of hook tasks for a short time, then proposes them in order to the slots that this shard leads.
 
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Receiver, SlotId};
@@ -13,13 +13,16 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
 
-/// See the module.
+/// The hook task changes of a shard that are not applied yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TaskUpdates {
+    /// The slots that this shard leads, with their epochs.
     leader_epochs: BTreeMap<SlotId, Epoch>,
+    /// Changes that have not been proposed yet, by slot.
     buffered: BTreeMap<SlotId, VecDeque<HookChange>>,
+    /// Time of the next flush, or `None` if none is scheduled.
     flush_at: Option<Instant>,
-    /// Commands without an outcome.
+    /// Number of proposed commands that have no outcome yet.
     proposed: usize,
 }
 
@@ -41,18 +44,18 @@ impl TaskUpdates {
         self.leader_epochs.contains_key(&slot)
     }
 
-    /// Changes that gather, and commands that are proposed.
+    /// Returns the number of buffered changes plus the number of proposed commands.
     pub fn in_flight(&self) -> usize {
         self.proposed + self.buffered.values().map(VecDeque::len).sum::<usize>()
     }
 
-    /// It is proposed after this time at the latest.
+    /// Buffers a change for `slot` and schedules a flush within `max_delay`.
     pub fn add(&mut self, ctx: &Ctx, slot: SlotId, change: HookChange, max_delay: Duration) {
         self.buffered.entry(slot).or_default().push_back(change);
         self.flush_at = Some(self.flush_at.unwrap_or(Instant::NEVER).min(ctx.now.mono + max_delay));
     }
 
-    /// See [`Change::Status`]. Only the leader of a user's slot reports.
+    /// Buffers a [`HookChange::Status`]. Does nothing unless this shard leads the user's slot.
     pub fn add_status(&mut self, ctx: &Ctx, receiver: Receiver, uid: Text, update: Option<((ConnRef, u8), bool)>) {
         let slot = ctx.leader_for_key(&uid).slot;
         if let Some(epoch) = self.leader_epochs.get(&slot).copied() {
@@ -61,7 +64,8 @@ impl TaskUpdates {
         }
     }
 
-    /// See [`Change::ResyncStatus`].
+    /// Buffers a [`HookChange::ResyncStatus`]. Does nothing if `conns` is empty or this shard does not lead the user's
+    /// slot.
     pub fn add_status_resync(&mut self, ctx: &Ctx, receiver: Receiver, uid: Text, conns: Vec<(ConnRef, u8)>) {
         let slot = ctx.leader_for_key(&uid).slot;
         if let Some(epoch) = self.leader_epochs.get(&slot).copied().filter(|_| !conns.is_empty()) {
@@ -69,12 +73,14 @@ impl TaskUpdates {
         }
     }
 
-    /// Whatever the outcome: a command is lost only with the leadership, and all that is known of the slot with it.
+    /// Records that a proposed command has finished. The outcome does not matter: a command is lost only with the
+    /// leadership, and then all state for the slot is dropped too.
     pub const fn on_applied(&mut self) {
         self.proposed -= 1;
     }
 
-    /// Proposes what has gathered, if it is time. Returns when to come again.
+    /// Proposes the buffered changes if the flush is due or `force` is set. Returns the time of the next flush, or
+    /// `NEVER`.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &mut Slots, force: bool) -> Instant {
         if self.flush_at.is_some_and(|flush_at| force || flush_at <= ctx.now.mono) {
             self.buffered.retain(|slot, queue| {

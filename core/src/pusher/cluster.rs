@@ -1,6 +1,12 @@
-//! Pushes at the leader of their recipients' slots, in a cluster (semantics 5.9). RECVs leave at once. The push is accepted later, when the
-//! owners have taken them and a majority has said that the slot was still led here: a leader that was replaced does not know who has logged
-//! in since. Both are asked in rounds, so that their cost does not grow with the messages.
+//! Handles pushes on the leader of the recipients' slots, in a cluster (semantics 5.9).
+//!
+//! Deliveries are sent to the connections' owners immediately. The push is acknowledged to the channel later, when two
+//! conditions hold:
+//!
+//! - Each owner has confirmed that it received the deliveries, by responding to a *delivery barrier*.
+//! - A quorum has confirmed that this shard still led the slot. A deposed leader does not know about newer logins.
+//!
+//! Both are checked in periodic rounds, so their cost does not grow with the number of messages.
 
 use super::owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
 use super::relay::Relay;
@@ -25,50 +31,60 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-/// Shares of a push that are delivered and not accepted yet.
+/// A push that has been queued for delivery but not yet acknowledged to its channel.
 #[derive(Clone, Debug)]
 struct UnackedPush {
+    /// The sequence number that this shard assigned to the push.
     push_seq: u64,
     from: ShardAddr,
     id: PushId,
+    /// The recipients' slots that are not acknowledged yet, each with the epoch for which the push was sent.
     slots: SmallVec<[(SlotId, Epoch); 2]>,
+    /// The owners that must confirm the deliveries.
     owners: SmallVec<[ShardAddr; 2]>,
+    /// Offline recipients to report in the ack, for hooks.
     offline: Vec<(Feed, OfflineRecipient)>,
 }
 
-/// A share that waits for the roll call of its slot.
+/// The part of a push for one slot, waiting for that slot's presence resync to complete.
 #[derive(Clone, Debug)]
 struct ParkedPush {
     from: ShardAddr,
     push: SlotPush,
-    /// It holds the credit of its push.
+    /// `true` if the credit of the original push is returned only after this part is delivered.
     holds_credit: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotPushState {
-    /// The newest epoch that an owner or a channel has named. They may know of a new leader before the routes do.
+    /// The highest epoch of the slot reported by an owner or a channel. They may learn of a new leader before the local
+    /// routing table does.
     highest_epoch: Epoch,
-    /// Tickets: of the last push for the slot, and up to which it is confirmed that it was led here.
+    /// The sequence number of the latest push to this slot.
     last_push_seq: u64,
+    /// Leadership is confirmed for all pushes up to this sequence number.
     confirmed_push_seq: u64,
+    /// `true` while a leadership confirmation is in flight.
     confirming: bool,
 }
 
-/// See the module.
+/// Delivers pushes to the connections of users whose slots this shard leads, and acknowledges the pushes. Used only in
+/// a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterPusher {
+    /// Splits pushes from other nodes among the shards of this node.
     pub relay: Relay,
     by_slot: Vec<SlotPushState>,
     parked: BTreeMap<SlotId, VecDeque<ParkedPush>>,
     parked_bytes: usize,
     owners: BTreeMap<ShardAddr, OwnerQueue>,
     unacked: Vec<UnackedPush>,
-    /// By ticket: whose credit goes back when so many near owners have been sent everything.
+    /// Credits to return, by push sequence number: the shard that sent the push, and the number of local owners to
+    /// which the push has not been fully sent yet.
     held_credits: BTreeMap<u64, (ShardAddr, usize)>,
     last_push_seq: u64,
     timer_at: Instant,
-    /// Something came that `unaccepted` may wait for.
+    /// `true` if an entry of `unacked` may have become ready to acknowledge.
     needs_ack_check: bool,
 }
 
@@ -91,8 +107,11 @@ fn push_size(push: &SlotPush) -> usize {
     push.deliveries.iter().map(|d| d.size() as usize).chain(uids).sum()
 }
 
-/// At the owner: whether a delivery is from an authority whose successor may have delivered later ones. What is not stored has no order to
-/// keep, and would not come again.
+/// Returns `true` if the owner must drop a delivery because it comes from a previous leader of `slot`. The new leader
+/// may already have delivered later messages.
+///
+/// Messages that are not stored are never outdated, because they have no order to preserve and would not be
+/// redelivered.
 pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -> bool {
     if ctx.mutant(Mutant::OldAuthorityDelivers) {
         return false;
@@ -100,13 +119,17 @@ pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -
     epoch < ctx.routes.get(slot).epoch && delivery.record.seq > 0
 }
 
-/// At the owner: all deliveries up to this ticket have arrived. Epochs only rise, so the authority sees by them if any was outdated.
+/// Responds to a delivery barrier on the owner, confirming that all deliveries up to `push_seq` have arrived.
+///
+/// The response includes the owner's epoch for each slot. Epochs only increase, so the user authority can tell from
+/// them whether any delivery was dropped as outdated.
 pub fn on_delivery_barrier(ctx: &mut Ctx, from: ShardAddr, push_seq: u64) {
     let epochs = ctx.routes.iter().map(|(_, route)| route.epoch).collect();
     ctx.notify(from, Notification::DeliveryBarrierAck { push_seq, epochs });
 }
 
 impl ClusterPusher {
+    /// Creates an idle pusher for a cluster with `slots` slots.
     #[must_use]
     pub fn new(slots: u16) -> Self {
         Self {
@@ -123,7 +146,7 @@ impl ClusterPusher {
         }
     }
 
-    /// What waits here.
+    /// Returns labeled counts of the pushes in flight. All of them are zero when the shard is idle.
     #[must_use]
     pub fn in_flight(&self) -> [(&'static str, usize); 4] {
         [
@@ -150,12 +173,16 @@ impl ClusterPusher {
         self.is_current_epoch(ctx, slot, epoch) && slots.leader_epoch(slot) == Some(epoch)
     }
 
-    /// A push from a channel of this node, or from its relay.
+    /// Handles a push from a local channel or from a relay on this node.
+    ///
+    /// Recipients in slots that this shard does not lead are rejected. Recipients in resyncing slots are parked. The
+    /// others are queued for delivery.
     pub fn on_push(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users, from: ShardAddr, mut push: SlotPush) {
         let (source, epoch) = push.source;
         self.observe_epoch(source, epoch);
         if !self.is_current_epoch(ctx, source, epoch) {
-            // The channel's next leader may have been faster.
+            // The push comes from a previous leader of the channel. The new leader may already have delivered these
+            // messages.
             push.recipients.iter_mut().for_each(|entry| entry.redelivered = true);
         }
         self.refuse_moved(ctx, slots, from, &mut push);
@@ -169,20 +196,24 @@ impl ClusterPusher {
             let queue = self.parked.entry(entry.slot).or_default();
             let push = SlotPush { recipients: alloc::vec![entry], deliveries: push.deliveries.clone(), ..push };
             self.parked_bytes += push_size(&push);
-            // While there is room, a cold slot does not use up the credit that the warm ones share with it.
+            // Below the byte limit, parked pushes do not hold credit, so a resyncing slot does not block the synced
+            // slots that share the credit.
             let holds_credit = self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX && core::mem::take(&mut holds_credit);
             queue.push_back(ParkedPush { from, push, holds_credit });
         }
         self.deliver(ctx, users, from, push, holds_credit);
     }
 
+    /// Removes the recipients whose slot this shard does not lead in the requested epoch, and responds with `Moved` for
+    /// those slots.
     fn refuse_moved(&self, ctx: &mut Ctx, slots: &Slots, from: ShardAddr, push: &mut SlotPush) {
         let moved = push.recipients.extract_if(.., |entry| !self.is_leader(ctx, slots, entry.slot, entry.epoch));
         let moved = moved.map(|entry| entry.slot).collect();
         send_push_ack(ctx, from, push.id, moved, PushOutcome::Moved, Vec::new());
     }
 
-    /// `credit`: that of the push is still to be returned.
+    /// Queues a push for delivery. If `holds_credit` is `true`, returns the push's credit once it has been sent to all
+    /// local owners.
     fn deliver(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, mut push: SlotPush, holds_credit: bool) {
         let recipients: Vec<SlotRecipients> = push.recipients.extract_if(.., |entry| entry.redelivered).collect();
         let mut local_owners = 0;
@@ -202,7 +233,8 @@ impl ClusterPusher {
         }
     }
 
-    /// Queues a push for the connections that are registered now, under the next ticket. Returns how many of their owners are near.
+    /// Assigns the next sequence number to a push and queues it for the currently registered connections. Returns the
+    /// number of local shards among their owners.
     fn enqueue(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, push: &SlotPush) -> usize {
         self.last_push_seq += 1;
         let (push_seq, mut online, mut offline_recipients) = (self.last_push_seq, 0, Vec::new());
@@ -249,7 +281,7 @@ impl ClusterPusher {
         local_owners
     }
 
-    /// Serves the queue of one owner up to a batch. Returns the deliveries made.
+    /// Sends up to one batch of deliveries from the queue for `owner`. Returns the number of deliveries processed.
     pub fn run_owner(&mut self, ctx: &mut Ctx, owner: ShardAddr) -> usize {
         let mut sent_seqs = Vec::new();
         let handled = self.owners.get_mut(&owner).map_or(0, |queue| queue.run(ctx, owner, &mut sent_seqs));
@@ -267,7 +299,7 @@ impl ClusterPusher {
         handled
     }
 
-    /// Credit for deliveries came back.
+    /// Reschedules the queue for `owner` after delivery credit has been returned.
     pub fn on_credit(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
         if let Some(queue) = self.owners.get_mut(&owner) {
             queue.schedule(ctx, owner);
@@ -279,13 +311,14 @@ impl ClusterPusher {
         ctx.arm(Timer::PushAccept, &mut self.timer_at, at);
     }
 
-    /// A round: asks owners and voters about what was delivered since they were last asked.
+    /// Starts a confirmation round: sends delivery barriers to the owners and asks for leadership confirmations,
+    /// covering all pushes since the previous round.
     pub fn on_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.timer_at = Instant::NEVER;
         if self.unacked.is_empty() && self.owners.values().all(|queue| queue.len() == 0) {
             return;
         }
-        // Slots become warm without a word.
+        // There is no notification when a slot becomes synced, so check in every round.
         self.needs_ack_check = true;
         for (owner, queue) in &mut self.owners {
             queue.send_barrier(ctx, *owner);
@@ -302,7 +335,8 @@ impl ClusterPusher {
         self.arm_timer(ctx);
     }
 
-    /// `led`: the slot was led here after the push of this ticket came. If that is not known, the next round asks again.
+    /// Handles the result of a leadership confirmation. `still_leader` is `true` if this shard led `slot` after push
+    /// `push_seq` arrived. Otherwise the next round tries again.
     pub fn on_confirmed(&mut self, slot: SlotId, push_seq: u64, still_leader: bool) {
         let state = &mut self.by_slot[usize::from(slot.0)];
         state.confirming = false;
@@ -312,12 +346,15 @@ impl ClusterPusher {
         self.check_acks_eagerly();
     }
 
-    /// Pushes pile up behind an owner that stands still, and all the others go on answering: then the next round looks at them.
+    /// Requests an immediate ack check, unless there are many unacknowledged pushes.
+    ///
+    /// Pushes accumulate when one owner stalls while the others keep responding. Scanning them after every response
+    /// would be expensive, so the check then runs only once per round.
     const fn check_acks_eagerly(&mut self) {
         self.needs_ack_check |= self.unacked.len() <= limits::PUSH_ACCEPT_EAGER_MAX;
     }
 
-    /// The answer of [`on_delivery_barrier`].
+    /// Handles an owner's response to a delivery barrier, as sent by [`on_delivery_barrier`].
     pub fn on_barrier_ack(&mut self, owner: ShardAddr, push_seq: u64, epochs: &[Epoch]) {
         self.by_slot
             .iter_mut()
@@ -329,7 +366,8 @@ impl ClusterPusher {
         self.check_acks_eagerly();
     }
 
-    /// Its connections have left the registry, and nothing waits for them any more.
+    /// Drops the queues for the owners in a disconnected process, and stops waiting for those owners. Their connections
+    /// have been removed from the registry.
     pub fn on_link_down(&mut self, process: ShardAddr) {
         self.relay.on_link_down(process);
         self.owners.retain(|owner, _| !owner.is_same_process(process));
@@ -337,12 +375,12 @@ impl ClusterPusher {
         self.needs_ack_check = true;
     }
 
-    /// A slot may not be led here any more.
+    /// Requests an ack check, because this shard may have lost the leadership of a slot.
     pub const fn on_routes_changed(&mut self) {
         self.needs_ack_check = true;
     }
 
-    /// Slots whose first cold share can be delivered, or refused.
+    /// Returns the slots whose first parked push can now be delivered or rejected.
     fn ready_parked_slots(&self, ctx: &Ctx, slots: &Slots, users: &Users) -> SlotSet {
         let heads = self.parked.values().filter_map(|queue| queue.front()?.push.recipients.first());
         heads
@@ -351,7 +389,8 @@ impl ClusterPusher {
             .collect()
     }
 
-    /// End of a drain: sends the receipts that are due, and has pushes go on whose roll call is over.
+    /// Sends the push acks that are ready, and schedules the parked pushes whose resync has completed. Called at the
+    /// end of each drain of the shard's outputs.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users) {
         if core::mem::take(&mut self.needs_ack_check) {
             let mut unacked = core::mem::take(&mut self.unacked);
@@ -363,7 +402,7 @@ impl ClusterPusher {
         }
     }
 
-    /// True: all of it is answered.
+    /// Sends the acks for `push` that are ready. Returns `true` if all its slots have been acknowledged.
     fn try_ack(&self, ctx: &mut Ctx, slots: &Slots, users: &Users, push: &mut UnackedPush) -> bool {
         let lost = push.slots.iter().filter(|(slot, epoch)| !self.is_leader(ctx, slots, *slot, *epoch));
         let lost: Vec<SlotId> = lost.map(|(slot, _)| *slot).collect();
@@ -373,7 +412,8 @@ impl ClusterPusher {
             push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.is_acked(push.push_seq)));
         let confirmed =
             push.slots.iter().all(|(slot, _)| self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq);
-        // After an owner is unlinked the slot is cold until it is recorded that its connections have to sync.
+        // After the link to an owner fails, the slot is not synced until the presence watermarks record that the
+        // owner's connections may have missed messages.
         if owners_acked && confirmed && push.slots.iter().all(|(slot, _)| users.is_synced(*slot)) {
             let accepted = push.slots.drain(..).map(|(slot, _)| slot).collect();
             send_push_ack(ctx, push.from, push.id, accepted, PushOutcome::Accepted, core::mem::take(&mut push.offline));
@@ -381,7 +421,7 @@ impl ClusterPusher {
         push.slots.is_empty()
     }
 
-    /// Goes on with the pushes that waited for a roll call. Returns how many.
+    /// Delivers or rejects the parked pushes that no longer need to wait. Returns their number.
     pub fn run_parked(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users) -> usize {
         let mut handled = 0;
         for slot in self.ready_parked_slots(ctx, slots, users).iter() {

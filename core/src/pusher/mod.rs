@@ -1,7 +1,10 @@
-//! The pusher pool: push queues of recipients at their authority. A push queue is a FIFO, so the first RECVs of a channel reach
-//! each connection in the order in which they were pushed (semantics 2.4.2).
+//! Fan-out of pushed messages from the user authority to the shards that own the recipients' connections.
 //!
-//! [`Pusher`] serves a node that is alone, which accepts a push at once: queues and connections end together. See [`cluster`] for the rest.
+//! Each user maps to one FIFO push queue, so the first transmissions of a channel's messages reach each connection in
+//! push order (semantics 2.4.2).
+//!
+//! [`Pusher`] is for a standalone node. It acknowledges a push immediately, because a crash that loses the queues also
+//! closes the connections. [`cluster`] implements the clustered case.
 
 pub mod cluster;
 mod owner_queue;
@@ -19,24 +22,26 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
+/// A push queued for one recipient.
 #[derive(Clone, Debug)]
 struct QueuedPush {
     push: Arc<Push>,
-    /// Whose turn it is, among its users.
+    /// The recipient's index in `push.uids`.
     uid_index: u32,
-    /// Deliveries made.
+    /// Number of entries of `push.deliveries` that have been sent to the recipient.
     delivered: u32,
-    /// The push's credit, returned with its last item.
+    /// `true` for the last item queued for a push. Completing that item returns the push's credit.
     holds_credit: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct PushQueue {
     items: VecDeque<QueuedPush>,
+    /// `true` if the queue is in the run queue or is waiting for credit.
     scheduled: bool,
 }
 
-/// All push queues of one shard.
+/// The push queues of one shard on a standalone node.
 #[derive(Clone, Debug)]
 pub struct Pusher {
     queues: Vec<PushQueue>,
@@ -49,8 +54,10 @@ impl Default for Pusher {
 }
 
 impl Pusher {
-    /// Takes a push into its push queues and says so: from here on this shard owes the deliveries. Who is not connected gets none: what was
-    /// committed before they came is theirs to read.
+    /// Queues a push for its online recipients and acknowledges it. From then on, this shard is responsible for the
+    /// deliveries.
+    ///
+    /// Offline recipients are skipped. Their clients fetch the messages by syncing after they connect.
     pub fn accept(&mut self, ctx: &mut Ctx, users: &Users, push: Push) {
         let (reply_to, number) = (push.reply_to, push.number);
         let offline_recipients = offline::find_in_push(ctx, users, &push);
@@ -88,18 +95,19 @@ impl Pusher {
         );
     }
 
-    /// Items in all push queues.
+    /// Returns the total number of items in all push queues. There is one item per push and online recipient.
     #[must_use]
     pub fn len(&self) -> usize {
         self.queues.iter().map(|queue| queue.items.len()).sum()
     }
 
+    /// Returns `true` if all push queues are empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Queues an item in the push queue of its user, which is returned.
+    /// Appends an item to the push queue for `uid` and returns the index of that queue.
     fn enqueue(&mut self, ctx: &mut Ctx, uid: &Text, item: QueuedPush) -> usize {
         let index = crc32fast::hash(uid.as_bytes()) as usize % limits::PUSH_QUEUES;
         let queue = &mut self.queues[index];
@@ -111,7 +119,7 @@ impl Pusher {
         index
     }
 
-    /// Serves one push queue up to a batch. Returns the deliveries made.
+    /// Processes up to one batch of deliveries from push queue `index`. Returns the number of deliveries made.
     pub fn run(&mut self, ctx: &mut Ctx, users: &Users, index: u32) -> usize {
         let queue = &mut self.queues[index as usize];
         let mut handled = 0;
@@ -138,7 +146,8 @@ impl Pusher {
     }
 }
 
-/// Whoever writes to many is charged for it, unless it was a back end.
+/// Charges the fan-out of messages with many online recipients to their senders' rate limits. Messages sent through the
+/// HTTP API are exempt.
 fn report_fan_out(ctx: &mut Ctx, deliveries: &Deliveries, online: u32) {
     let sender_of =
         |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));

@@ -1,4 +1,5 @@
-//! The push queue for one owner in a cluster. Each has its own, so one that takes nothing holds up no other.
+//! The queue of deliveries for one owner shard in a cluster. Each owner has its own queue, so a stalled owner does not
+//! block the others.
 
 use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
@@ -11,10 +12,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use smallvec::SmallVec;
 
-/// Connections, each with the slot of its user and the epoch in which that is led here.
+/// Recipient connections, each with its user's slot and the epoch in which this shard leads that slot.
 pub(super) type RecipientConns = SmallVec<[(ConnId, SlotId, Epoch); 1]>;
 
-/// One push for the connections of one owner.
+/// The part of one push that goes to the connections of one owner.
 #[derive(Clone, Debug)]
 pub(super) struct OwnerBatch {
     pub push_seq: u64,
@@ -32,15 +33,18 @@ impl OwnerBatch {
     }
 }
 
-/// The batches that were taken although the queue was full.
+/// Tracks the batches that were admitted while the queue was full. The reserve keeps a flood in one channel from
+/// disconnecting the recipients of other channels.
 #[derive(Clone, Debug, Default)]
 struct OverflowReserve {
+    /// Sequence numbers of the batches that use the reserve, oldest first.
     push_seqs: VecDeque<u64>,
+    /// Bytes of the reserve used by each channel.
     bytes: BTreeMap<ChannelKey, usize>,
 }
 
 impl OverflowReserve {
-    /// False: its channel has had its part.
+    /// Charges `batch` to the reserve. Returns `false` if its channel has already used its share.
     fn try_acquire(&mut self, batch: &OwnerBatch) -> bool {
         let Some(first) = batch.deliveries.first() else { return false };
         let bytes = self.bytes.entry(first.channel.clone()).or_default();
@@ -52,7 +56,7 @@ impl OverflowReserve {
         has_capacity
     }
 
-    /// The oldest batch of the queue has left.
+    /// Releases the reserve that `batch` holds, if any. Batches must be released in queue order.
     fn release(&mut self, batch: &OwnerBatch) {
         if self.push_seqs.pop_front_if(|push_seq| *push_seq == batch.push_seq).is_some()
             && let Some(first) = batch.deliveries.first()
@@ -66,25 +70,28 @@ impl OverflowReserve {
     }
 }
 
+/// The batches waiting to be sent to one owner, and the state of that owner's delivery barrier.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OwnerQueue {
     batches: VecDeque<OwnerBatch>,
     bytes: usize,
-    /// Deliveries made of the first batch.
+    /// Number of deliveries of the first batch that have been processed.
     delivered: usize,
-    /// It is in the run queue, or will be when near credit comes.
+    /// `true` if the queue is in the run queue, or is waiting for credit for a local owner.
     scheduled: bool,
-    /// Tickets: of the last batch that has left; that the owner was asked about; that it has taken.
+    /// Sequence number of the last batch that was sent completely.
     sent_seq: u64,
+    /// Sequence number in the last delivery barrier sent to the owner.
     barrier_seq: u64,
+    /// Sequence number up to which the owner has confirmed the deliveries.
     acked_seq: u64,
-    /// Connections that were given up, and may still be in the registry of that epoch.
+    /// Connections that were kicked because the queue was full. They may still be in the registry of the given epoch.
     closed: BTreeSet<(ConnId, Epoch)>,
     reserve: OverflowReserve,
 }
 
 impl OwnerQueue {
-    /// Batches, and channels that hold some of the reserve.
+    /// Returns the number of batches plus the number of channels that use the reserve. 0 means that the queue is idle.
     pub fn len(&self) -> usize {
         self.batches.len() + self.reserve.bytes.len()
     }
@@ -93,8 +100,11 @@ impl OwnerQueue {
         self.acked_seq >= push_seq
     }
 
-    /// Readers at a far owner that is too far behind are closed instead, and read by themselves what they missed. The ticket then stands
-    /// for that word, which must not be lost either.
+    /// Appends a batch and schedules the queue.
+    ///
+    /// If the queue for a remote owner is full, the messages are dropped. If any of them is stored, the recipient
+    /// connections are kicked so that their clients reconnect and sync. An empty batch is queued in that case, so that
+    /// the delivery barrier for its sequence number confirms that the kicks have arrived.
     pub fn push(&mut self, ctx: &mut Ctx, owner: ShardAddr, mut batch: OwnerBatch) {
         if !ctx.is_local(owner) && !self.try_admit(&batch) {
             let has_stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
@@ -126,12 +136,14 @@ impl OwnerQueue {
         }
     }
 
-    /// Delivers up to a page, and returns how much. The tickets of the batches that have left are added to `left`.
+    /// Sends up to one page of deliveries and returns the number processed. Appends the sequence numbers of completed
+    /// batches to `sent_seqs`.
     pub fn run(&mut self, ctx: &mut Ctx, owner: ShardAddr, sent_seqs: &mut Vec<u64>) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
             let (message_count, conn_count) = (batch.deliveries.len(), batch.conns.len());
-            // Only within a bundle is a message written once: long ones that take turns would cross the link anew for each reader.
+            // A link deduplicates a message only within one link batch. Send large pushes message by message, or each
+            // message would cross the link once per connection.
             let by_message = !ctx.is_local(owner) && batch.message_bytes() > limits::PUSH_BY_RECIPIENT_BYTES_MAX;
             while self.delivered < message_count * conn_count {
                 if handled >= ctx.config.page_sizes.drain as usize {
@@ -153,7 +165,7 @@ impl OwnerQueue {
                 };
                 let (conn_id, slot, epoch) = batch.conns[conn_index];
                 let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
-                // A kick has gone ahead of the queue, so its owner would throw this away.
+                // Skip kicked connections too. The kick bypassed this queue, so the owner would discard the delivery.
                 if delivery.origin != Some(conn) && !self.closed.contains(&(conn_id, epoch)) {
                     ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
                 }
@@ -171,7 +183,8 @@ impl OwnerQueue {
         handled
     }
 
-    /// Asks whether the owner has what has left, unless it still owes an answer. Mail keeps its order, so the answer covers all before it.
+    /// Asks the owner to confirm the batches sent so far, unless a barrier is already in flight. Shard messages are
+    /// ordered, so the response covers all earlier deliveries.
     pub fn send_barrier(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
         if self.barrier_seq == self.acked_seq && self.sent_seq > self.barrier_seq {
             self.barrier_seq = self.sent_seq;

@@ -1,5 +1,7 @@
-//! A push of another node arrives at one shard, which divides it among the shards of its slots. Their receipts go back through that shard:
-//! it is the one that is known to be linked.
+//! Relays pushes from other nodes to the local shards that lead the recipients' slots.
+//!
+//! A push from another node arrives at one shard, which splits it by slot. The acks return through the same shard,
+//! because it is known to have a link to the sender.
 
 use crate::ctx::{Ctx, RunKey};
 use crate::ids::{ShardAddr, shard_of};
@@ -7,7 +9,7 @@ use crate::shard_msg::{SlotPush, SlotRecipients, Work, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-/// Pushes that wait for near credit. Each holds a credit of the shard that it came from.
+/// A queue of pushes from other nodes that wait for credit for a local shard. Each push holds one credit of its sender.
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
     queue: VecDeque<(ShardAddr, SlotPush)>,
@@ -19,6 +21,7 @@ impl Relay {
         self.queue.len()
     }
 
+    /// Queues a push from the remote shard `from`, and forwards it immediately if there is credit.
     pub fn on_push(&mut self, ctx: &mut Ctx, from: ShardAddr, push: SlotPush) {
         self.queue.push_back((from, push));
         if !self.waits_for_credit {
@@ -26,12 +29,12 @@ impl Relay {
         }
     }
 
-    /// Its channels push these again.
+    /// Drops the pushes from a disconnected process. The channels that sent them will retry.
     pub(super) fn on_link_down(&mut self, process: ShardAddr) {
         self.queue.retain(|(from, _)| !from.is_same_process(process));
     }
 
-    /// Passes on what there is credit for. Returns the mails sent.
+    /// Forwards queued pushes while there is credit. Returns the number of shard messages sent.
     pub fn run(&mut self, ctx: &mut Ctx) -> usize {
         let (local_addr, shards, mut sent) = (ctx.me(), ctx.config.shards, 0);
         let leader_shard = |entry: &SlotRecipients| local_addr.with_shard(shard_of(entry.slot, shards));

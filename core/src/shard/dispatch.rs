@@ -1,4 +1,4 @@
-//! Mail goes to the machine that it is for.
+//! Routes each received shard message to the state machine that handles it.
 
 use super::Shard;
 use crate::call::Ack;
@@ -121,7 +121,8 @@ impl Shard {
                 self.with_calls(|calls, env| calls.start(env, reply_to, *request))
             }
             ShardRequest::Propose { reply_to, slot, command } => {
-                // Without the row of a message that is stored already, its events would reach people who are not its audience.
+                // Accept a registration even if the write queue is full. The message is already stored, and without
+                // this row its events would reach users outside its audience.
                 let is_required = matches!(*command, Command::Events(EventCommand::Register { .. }));
                 if (ctx.is_write_queue_full() && !is_required)
                     || !slots.propose(ctx, slot, *command, SlotWaiter::RemoteCall(reply_to))
@@ -136,7 +137,8 @@ impl Shard {
         }
     }
 
-    /// Nothing stands still for far credit, but what was put aside for want of it can leave now.
+    /// Resumes work that was deferred for lack of credit. State machines never block on remote credit, so they are not
+    /// in the credit window's wait list.
     fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
         match class {
             WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
@@ -213,7 +215,7 @@ impl Shard {
     }
 }
 
-/// A channel wants a user's membership row: the slot of the user records it (semantics 6.2.8).
+/// Records a user's membership row in the user's slot, at the request of a channel (semantics 6.2.8).
 fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<ChannelRef>, uid: Text, channel: ChannelKey) {
     let slot = slot_of(&uid, ctx.config.slots);
     let now_ms = ctx.now.wall.0;
@@ -221,7 +223,8 @@ fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<Channel
     let command = if base_id.len() == channel.id.len() {
         Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
     } else {
-        // Of its commands they have taken none; that they have a conversation does not follow.
+        // A command channel gets a command cursor with nothing acked. It gets no membership row, because commands do
+        // not create a conversation.
         let channel = ChannelKey { id: Text::from(base_id), kind: channel.kind };
         let acked_seq = 0;
         let acked_seq = ctx.mutate(Mutant::FirstCommandSkipped, acked_seq, 1);

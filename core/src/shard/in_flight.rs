@@ -1,15 +1,18 @@
-//! What is under way in a shard. Each of these is, or is part of, a sum that decides what else is taken: one that does not come back to
-//! nothing makes the shard refuse more and more.
+//! Collects a shard's in-flight counters for leak detection.
+//!
+//! The counters feed admission control, so each must return to zero when the shard is idle. A counter that leaks makes
+//! the shard reject more and more work.
 
 use super::ShardView;
 use alloc::vec::Vec;
 
-/// Amounts by name.
+/// In-flight counters, as (description, value).
 pub type InFlightCounts = Vec<(&'static str, usize)>;
 
 impl ShardView<'_> {
-    /// What is under way or waits, as far as there is any. A shard that nobody wants anything of comes to rest: then there is none.
-    /// Looks at everything: not for every turn.
+    /// Returns all nonzero counters of in-flight and queued work. The result is empty for an idle shard.
+    ///
+    /// This scans all state, so do not call it on every turn.
     #[must_use]
     pub fn in_flight(&self) -> InFlightCounts {
         let shard = self.shard;

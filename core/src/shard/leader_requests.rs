@@ -1,5 +1,7 @@
-//! Calls go to the leader of their slot. There they pass one gate with all other questions: only who leads answers, and what reads the
-//! slot is confirmed first (cluster-and-raft 4.24).
+//! Forwards API calls to the leader of their slot, and admits leader requests on that leader (cluster-and-raft 4.24).
+//!
+//! API calls and all other leader requests pass the same checks. Only the current leader serves a request. A request
+//! that reads slot state first waits until a quorum has confirmed the leadership.
 
 use super::Shard;
 use crate::api::{ApiRequest, ApiResponse};
@@ -19,7 +21,7 @@ impl Shard {
             return ctx.push_output(Output::ApiResponse { call, response: ApiResponse::Refused(Refusal::Busy) });
         }
         let reply_to = ctx.local_address(call);
-        // The edge of a node that is alone has handed it to its home.
+        // In standalone mode, the HTTP layer has already sent the call to the right shard.
         let slot = if ctx.config.is_standalone() { None } else { request.serving_slot(ctx.config.slots) };
         match slot {
             Some(slot) => {
@@ -39,6 +41,7 @@ impl Shard {
         }
     }
 
+    /// Handles the outcome of the leadership confirmation for inbound request `number`.
     pub(super) fn on_request_confirmed(&mut self, number: u64, outcome: &Outcome) {
         if *outcome == Outcome::Done {
             self.ctx.inbound_requests.mark_confirmed(number);
@@ -49,7 +52,7 @@ impl Shard {
         }
     }
 
-    /// Begins the questions that have waited, as far as their wait is over.
+    /// Starts the waiting requests that can now proceed, in arrival order.
     pub(super) fn start_waiting_requests(&mut self) {
         let mut from = 0;
         while let Some(number) = self.ctx.inbound_requests.recheck.range(from..).next().copied() {
@@ -73,6 +76,7 @@ impl Shard {
         }
     }
 
+    /// Returns why this shard cannot serve the request, or `None` if it can.
     fn reject_reason(&self, leader_request: &LeaderRequest) -> Option<RejectReason> {
         if self.slots.leader_epoch(leader_request.slot) != Some(leader_request.epoch) {
             let route = self.ctx.routes.get(leader_request.slot);
@@ -85,7 +89,8 @@ impl Shard {
         (leader_request.deadline <= self.ctx.now.mono).then_some(RejectReason::Busy)
     }
 
-    /// The slot is led here, and something else that the question needs is not there yet.
+    /// Returns whether the request must wait for shard startup or a presence resync, although this shard leads its
+    /// slot.
     fn must_wait(&self, leader_request: &LeaderRequest) -> bool {
         match &leader_request.request {
             ShardRequest::Call { .. } => !self.ready,

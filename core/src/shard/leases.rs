@@ -1,11 +1,13 @@
-//! Leases are asked for, and changes that waited for them are answered.
+//! Grants leases, and completes the API calls that wait for cache invalidations to be acknowledged or for leases to
+//! expire.
 
 use super::Shard;
 use crate::ids::{Address, ShardAddr, SlotId};
 
 impl Shard {
     pub(super) fn on_lease_request(&mut self, reply_to: Address<u64>) {
-        // The answer vouches for every slot of which this shard has not resigned before it, also for one that has stopped.
+        // A grant covers every slot from which this shard has not resigned. So first announce the resignation from
+        // every slot that it no longer leads, including stopped slots.
         self.drain_slots();
         for slot in (0..self.ctx.config.slots).map(SlotId) {
             if self.ctx.routes.get(slot).leader == self.ctx.me() && !self.slots.leads(slot) {

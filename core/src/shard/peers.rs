@@ -1,4 +1,4 @@
-//! Other nodes come, go and speak, and slots change their leaders.
+//! Handles cluster events: links going up and down, frames from peers, and changes of slot leadership.
 
 use super::Shard;
 use crate::anti_entropy::AntiEntropyEnv;
@@ -35,7 +35,8 @@ impl Shard {
         self.drain_slots();
     }
 
-    /// A replica takes part again: channels in memory call it if it lacks something, and anti-entropy soon looks at the others.
+    /// Handles a replica that is available again. Active channels contact it if it is behind, and anti-entropy soon
+    /// checks the other channels.
     pub(super) fn on_replica_up(&mut self, replica: Replica) {
         self.channels.on_peer_up(&mut self.ctx, &mut self.slots, replica);
         self.anti_entropy.on_peer_up(&mut self.ctx);
@@ -110,12 +111,12 @@ impl Shard {
             Item::AntiEntropy { slot, from, scan, msg } => {
                 self.anti_entropy.on_message(&mut AntiEntropyEnv { ctx, slots, channels }, slot, from, scan, msg);
             }
-            // Who is alive the links say; load is for placement, which is not decided here yet.
+            // Pings are unused here: the links track liveness, and load-based placement is not implemented yet.
             Item::Ping(_) => {}
         }
     }
 
-    /// Mail reaches this process from now on, once and in order, until [`Self::on_link_down`].
+    /// Handles a new link to `peer`. Shard messages reach it exactly once and in order until [`Self::on_link_down`].
     fn on_link_up(&mut self, peer: PeerProcess) {
         self.ctx.open_credit_windows(peer.addrs());
         self.conns.resync_presence(&mut self.ctx);
@@ -132,7 +133,8 @@ impl Shard {
         }
     }
 
-    /// Mail to and from the process of this shard may have been lost, and no more of it comes. The same process may be linked again.
+    /// Handles the loss of the link to `process`. Shard messages in both directions may have been lost, and no more
+    /// will arrive. The same process may be linked again later.
     fn on_link_down(&mut self, process: ShardAddr) {
         self.ctx.close_credit_windows(process);
         self.ctx.drop_lease(process);
@@ -150,7 +152,7 @@ impl Shard {
         self.conns.resync_presence(&mut self.ctx);
     }
 
-    /// Slots have another leader, another epoch, or no leader that mail reaches.
+    /// Updates all users of routes after a slot got a new leader or epoch, or its leader became unreachable.
     pub(super) fn on_routes_changed(&mut self) {
         self.ctx.reroute_forwards();
         self.ctx.wake_lease_waiters();
@@ -161,7 +163,10 @@ impl Shard {
         self.conns.resync_presence(&mut self.ctx);
     }
 
-    /// The one place where a slot becomes warm: after its roll call, and again after a node with connections of it was unlinked.
+    /// Handles the outcome of a proposal of presence watermarks.
+    ///
+    /// This is the only place where a slot's presence becomes synced. That happens after the initial presence resync,
+    /// and again after the link to a node with connections of the slot went down.
     pub(super) fn on_presence_watermarks(&mut self, slot: SlotId, epoch: Epoch, outcome: Outcome) {
         let Self { ctx, users, feeds, .. } = self;
         let is_first_sync = !users.is_rebuilt(slot);
@@ -170,7 +175,8 @@ impl Shard {
         }
     }
 
-    /// Tells everybody that this shard has begun or ceased to serve a slot. It knows so itself at once.
+    /// Notifies all reachable shards that this shard has started or stopped leading `slot`, and updates its own routes
+    /// immediately.
     pub(super) fn announce_leadership(&mut self, slot: SlotId) {
         if self.ctx.config.is_standalone() {
             return;

@@ -1,4 +1,5 @@
-//! A graceful stop: slots go, then clients, and channels come to rest, so that the next process finds nothing to hand on again.
+//! Graceful shutdown. The shard transfers its slots, closes its clients, and quiesces its channels, so that the next
+//! process has nothing to redeliver.
 
 use super::Shard;
 use crate::ctx::{PersistWaiter, Timer};
@@ -8,26 +9,29 @@ use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::time::Instant;
 
-/// How far the channels of a shard that stops are written down. They are looked at batch by batch, and again as long as something is
-/// still being handed on. What is not done at the end of the grace is left as after a crash.
+/// Progress of writing the state of all channels to disk during shutdown.
+///
+/// A *pass* visits all channels, one batch at a time. Passes repeat while any channel is still distributing messages.
+/// State that is not written by the end of the grace period is recovered as after a crash.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ShutdownFlush {
-    /// Where to go on.
+    /// Index of the channel at which the current pass continues.
     next_channel: u32,
-    /// Something was on its way when this round passed.
+    /// Whether the current pass has found unfinished work.
     has_pending: bool,
-    /// Entries appended when this round began: what came later was not looked at.
+    /// Value of `counters.appended_entries` when the current pass started. The pass does not cover later entries.
     appended_at_start: u64,
-    /// The round is over, and nothing was open.
+    /// Whether the pass has ended and found no unfinished work.
     done: bool,
-    /// The next round does not begin before this.
+    /// Earliest start of the next pass.
     next_pass_at: Instant,
-    /// The first effect after the end of the grace.
+    /// ID of the first storage operation after the grace period, or `None` during the grace period.
     first_op_after_grace: Option<OpId>,
 }
 
 impl Shard {
-    /// No new call is taken. In a cluster, clients are served until the slots are led elsewhere.
+    /// Starts a graceful shutdown and stops accepting API calls. In a cluster, clients are served until the slots have
+    /// been transferred.
     pub(super) fn start_shutdown(&mut self) {
         if self.shutdown_deadline.is_some() {
             return;
@@ -45,7 +49,8 @@ impl Shard {
         }
     }
 
-    /// Nothing new is taken; commits finish within the grace, then connections close (decisions D7).
+    /// Stops accepting client work. Pending commits may finish within the grace period, and then the connections close
+    /// (decisions D7).
     pub(super) fn close_clients(&mut self) {
         self.outbox.start_shutdown();
         self.conns.shut_down(&mut self.ctx, false);
@@ -54,18 +59,19 @@ impl Shard {
         }
     }
 
-    /// Everything that this process has handed on is written down.
+    /// Returns whether the distribution progress of all channels has been written.
     pub(super) fn is_flushed(&self) -> bool {
         self.shutdown_flush.done && self.shutdown_flush.appended_at_start == self.ctx.counters.appended_entries
     }
 
-    /// What was written within the grace is on disk. A backlog may go on writing for long: nobody waits for that.
+    /// Returns whether all writes started within the grace period have completed. Shutdown does not wait for later
+    /// writes, because a backlog could keep writing for a long time.
     pub(super) fn has_finished_writes(&self) -> bool {
         self.ctx.is_store_idle()
             || self.shutdown_flush.first_op_after_grace.is_some_and(|op| self.ctx.has_written_before(op))
     }
 
-    /// The next batch, when the one before is on disk.
+    /// Flushes the next batch of channels once the previous batch is on disk.
     pub(super) fn flush_for_shutdown(&mut self) {
         let Some(deadline) = self.shutdown_deadline else { return };
         let now = self.ctx.now.mono;
@@ -85,7 +91,7 @@ impl Shard {
                 self.ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
             }
             self.shutdown_flush.next_channel = next_channel.unwrap_or(0);
-            // What is being read may be a channel that a crash left behind.
+            // A load in flight may be recovering a channel that a crash left dirty.
             self.shutdown_flush.has_pending |= has_pending || self.ctx.is_loading();
             if next_channel.is_none() && self.shutdown_flush.has_pending {
                 let at = deadline.min(now + limits::SHUTDOWN_FLUSH_INTERVAL);
@@ -96,7 +102,7 @@ impl Shard {
         }
     }
 
-    /// Another round is due, or the grace is over, or the time for connections to close.
+    /// Handles the start of the next flush pass, the end of the grace period, or the deadline for closing connections.
     pub(super) fn on_shutdown_timer(&mut self) {
         self.shutdown_timer_at = Instant::NEVER;
         let Some(deadline) = self.shutdown_deadline else { return };
@@ -105,7 +111,7 @@ impl Shard {
         }
         self.shutdown_flush.first_op_after_grace.get_or_insert(self.ctx.next_op());
         self.conns.shut_down(&mut self.ctx, true);
-        // The shell looks whether it may end when a step is over.
+        // The driver checks whether it can exit only after a step, so schedule a step for the close deadline.
         let close_deadline = deadline + limits::SHUTDOWN_CLOSE_TIMEOUT;
         if self.ctx.now.mono < close_deadline {
             self.ctx.arm(Timer::Shutdown, &mut self.shutdown_timer_at, close_deadline);

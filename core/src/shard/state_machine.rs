@@ -1,4 +1,4 @@
-//! [`Shard`] as the [`Machine`] that the runtime drives.
+//! Implements [`StateMachine`], the interface that the runtime drives, for [`Shard`].
 
 use super::Shard;
 use crate::ids::ConnId;

@@ -1,7 +1,8 @@
-//! Slots that are given to another node: at a stop, for the balance, or because an operator says so (cluster-and-raft 4.23).
+//! Transfers slot leadership to another node: at shutdown, for rebalancing, or at an operator's request
+//! (cluster-and-raft 4.23).
 //!
-//! Whatever is under way when a leader changes has an unknown outcome, so the slot is drained first. What comes meanwhile is not begun:
-//! it goes to the next leader, or is served here after all if the transfer fails.
+//! Work that is in flight during a leader change has an unknown outcome, so the slot is drained first. Requests that
+//! arrive during the drain are deferred. They go to the next leader, or are served here if the transfer fails.
 
 use super::Shard;
 use crate::api::{ApiRequest, ApiResponse};
@@ -22,45 +23,55 @@ const TARGET_NOT_READY: Refusal =
 const TRANSFER_TIMED_OUT: Refusal =
     Refusal::invalid("that node has not taken the slot over in time: see who leads it, and try again");
 
-/// What is waited for. In this order, because calls need SENDs, and both need questions.
+/// The phases of a transfer, in order. The order matters because API calls depend on SENDs, and both depend on other
+/// leader requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TransferPhase {
+    /// Waiting for started API calls to finish.
     DrainCalls,
+    /// Waiting for the slot's channels to finish their SENDs.
     DrainSends,
+    /// Waiting for other leader requests and slot commands to finish.
     DrainRequests,
+    /// Waiting for the target to be elected.
     Election,
 }
 
+/// The reason for a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TransferCause {
     Shutdown,
     Balance,
-    /// The number of the question, and its call.
+    /// An operator's request: (inbound request number, API call).
     Operator(u64, CallId),
 }
 
+/// A transfer in progress.
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
     to: Replica,
     cause: TransferCause,
+    /// The epoch in which this shard led the slot when the transfer started.
     epoch: Epoch,
     phase: TransferPhase,
+    /// Deadline of the current phase.
     deadline: Instant,
 }
 
-/// See the module.
+/// The slot leadership transfers of a shard, and the state used to choose their targets.
 #[derive(Clone, Debug)]
 pub(super) struct Transfers {
     active: BTreeMap<SlotId, Transfer>,
-    /// Linked nodes that do not stop, and how many links each has.
+    /// Linked nodes that are not shutting down, each with its number of links.
     available_nodes: BTreeMap<NodeId, usize>,
-    /// When slots go back to their preferred nodes, if these keep up until then.
+    /// The time at which each slot returns to its preferred node, if that node stays caught up until then.
     rebalance_at: BTreeMap<SlotId, Instant>,
-    /// Who has not taken a slot over, and until when that is held against it.
+    /// Targets of failed transfers, with the time until which they are not chosen again for that slot.
     backoff: BTreeMap<(SlotId, NodeId), Instant>,
-    /// An operator wants them here.
+    /// Slots that an operator moved to this node. Rebalancing skips them.
     pinned: BTreeSet<SlotId>,
-    /// A stop keeps its clients until its slots are gone, or until then.
+    /// During shutdown, the time at which clients are closed even if slots remain. `None` before shutdown and after the
+    /// transfers have ended.
     shutdown_deadline: Option<Instant>,
     timer_at: Instant,
 }
@@ -85,19 +96,19 @@ impl Transfers {
         self.active.len()
     }
 
-    /// Whether a stop is still giving its slots away.
+    /// Returns whether a shutdown is still waiting for slot transfers.
     pub const fn is_delaying_shutdown(&self) -> bool {
         self.shutdown_deadline.is_some()
     }
 
-    /// Whether the question waits for the end of a transfer.
+    /// Returns whether the request must wait for the end of a transfer.
     pub fn should_defer(&self, leader_request: &LeaderRequest) -> bool {
         self.active
             .get(&leader_request.slot)
             .is_some_and(|transfer| leader_request.request.is_call() || transfer.phase >= TransferPhase::DrainRequests)
     }
 
-    /// To whom a slot is being handed.
+    /// Returns the node to which `slot` is being transferred, if any.
     pub fn target(&self, slot: SlotId) -> Option<NodeId> {
         self.active.get(&slot).map(|transfer| transfer.to.node)
     }
@@ -109,7 +120,8 @@ impl Transfers {
 }
 
 impl Shard {
-    /// Tells the other nodes whether this one takes slots. Its first shard speaks for all.
+    /// Notifies the other nodes whether this node accepts slot transfers. Only shard 0 sends this, on behalf of the
+    /// whole node.
     pub(super) fn announce_readiness(&mut self) {
         if self.ctx.config.shard.0 != 0 {
             return;
@@ -122,7 +134,8 @@ impl Shard {
         }
     }
 
-    /// Another node has said so, or its link has ended.
+    /// Records whether `node` accepts slot transfers. `links` is its number of links, or `None` if it is shutting down
+    /// or its link went down.
     pub(super) fn on_transfer_readiness(&mut self, node: NodeId, links: Option<u16>) {
         match links {
             Some(links) => self.transfers.available_nodes.insert(node, links.into()),
@@ -135,12 +148,12 @@ impl Shard {
         self.ctx.config.replicas.iter().filter(|r| self.ctx.linked_process(r.node).is_some()).count()
     }
 
-    /// Something has changed that may begin or end a transfer.
+    /// Schedules an immediate check, after a change that may start or end a transfer.
     pub(super) fn wake_transfers(&mut self) {
         self.ctx.arm(Timer::Transfers, &mut self.transfers.timer_at, self.ctx.now.mono);
     }
 
-    /// The process stops.
+    /// Starts transferring all slots to other nodes for a shutdown.
     pub(super) fn start_shutdown_transfers(&mut self) {
         self.slots.stop_campaigning();
         self.transfers.shutdown_deadline = Some(self.ctx.now.mono + limits::SHUTDOWN_TRANSFER_TIMEOUT);
@@ -149,8 +162,11 @@ impl Shard {
         self.wake_transfers();
     }
 
-    /// True: the question is an operator's wish for another leader, and is answered from here. It follows the slot as any question
-    /// does, and so the new leader learns that it was chosen.
+    /// Handles an operator's request to transfer a slot to another node. Returns `false` if the request should be
+    /// served normally.
+    ///
+    /// After the transfer, the request is redirected to the new leader like any other request. The new leader then pins
+    /// the slot.
     pub(super) fn handle_transfer_request(&mut self, number: u64, leader_request: &LeaderRequest) -> bool {
         let ShardRequest::Call { reply_to, request } = &leader_request.request else { return false };
         let ApiRequest::TransferSlot { to, .. } = **request else { return false };
@@ -202,10 +218,11 @@ impl Shard {
             next = now + limits::TRANSFER_TICK;
         }
         self.ctx.arm(Timer::Transfers, &mut self.transfers.timer_at, next);
-        // At once, so that no question overtakes those that were held.
+        // Start deferred requests immediately, so that new requests cannot overtake them.
         self.start_waiting_requests();
     }
 
+    /// Starts transfers for `led_slots`, and closes the clients once no transfer is left or the deadline has passed.
     fn transfer_for_shutdown(&mut self, led_slots: &[SlotId]) {
         let Some(deadline) = self.transfers.shutdown_deadline else { return };
         for slot in led_slots.iter().copied() {
@@ -223,13 +240,13 @@ impl Shard {
         }
     }
 
-    /// True: some slot is still to go back.
+    /// Transfers slots back to their preferred nodes when that is due. Returns `true` if any slot is still to be moved.
     fn rebalance(&mut self, led_slots: &[SlotId]) -> bool {
         let (now, links, mut has_pending) = (self.ctx.now.mono, self.link_count(), false);
         let previous = core::mem::take(&mut self.transfers.rebalance_at);
         for slot in led_slots.iter().copied() {
             let Transfers { available_nodes, pinned, backoff, active, .. } = &self.transfers;
-            // A node with fewer links would serve fewer clients.
+            // Skip a node with fewer links than this one, because it could serve fewer clients.
             let is_eligible = |r: &Replica| {
                 available_nodes.get(&r.node).is_some_and(|peer_links| *peer_links >= links) && !pinned.contains(&slot)
             };
@@ -254,7 +271,8 @@ impl Shard {
         self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase: TransferPhase::DrainCalls, deadline });
     }
 
-    /// `busy`: the slots whose channels have something under way, once somebody has looked.
+    /// Advances a transfer through its phases. `busy_slots` caches the slots whose channels have work in flight, and is
+    /// filled on first use.
     fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer, busy_slots: &mut Option<BTreeSet<SlotId>>) {
         let (now, route) = (self.ctx.now.mono, self.ctx.routes.get(slot));
         let target_unavailable = !self.transfers.available_nodes.contains_key(&transfer.to.node);
@@ -262,7 +280,7 @@ impl Shard {
             || transfer.phase == TransferPhase::Election
             || self.slots.leader_epoch(slot) != Some(transfer.epoch)
         {
-            // Until the next leader serves, it may need the vote and the disk of this one.
+            // Stay in the transfer until the next leader serves, because it may need this node's vote and disk.
             if target_unavailable
                 || transfer.deadline <= now
                 || (route.epoch > transfer.epoch && route.leader != ShardAddr::NONE)
@@ -287,7 +305,7 @@ impl Shard {
                 && transfer.phase == TransferPhase::DrainCalls
                 && self.shutdown_deadline.is_none()
             {
-                // The balance is not worth the outcome of a call.
+                // Cancel the transfer. Rebalancing does not justify leaving an API call with an unknown outcome.
                 return self.finish_transfer(slot, transfer);
             }
             self.ctx.counters.slot_drains_timed_out += u64::from(!drained);

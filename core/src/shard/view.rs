@@ -1,4 +1,4 @@
-//! What others may see of a shard: nothing here changes it.
+//! Read-only access to a shard's state, for metrics, administration and tests.
 
 use super::Shard;
 use crate::conn::stats::ConnStats;
@@ -11,21 +11,26 @@ use crate::slot::SlotReport;
 use crate::slot::cluster::ClusterReport;
 use crate::timeline::Timeline;
 
-/// A cheap read-only look at a shard.
+/// A cheap, read-only view of a shard.
 #[derive(Clone, Copy)]
 pub struct ShardView<'a> {
     pub(super) shard: &'a Shard,
 }
 
 impl<'a> ShardView<'a> {
-    /// All slots lead and calls are served. It ceases to hold while the node is cut off from a majority.
+    /// Returns whether all slots have a leader and API calls are served. Returns `false` while the node is partitioned
+    /// from the majority.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.shard.ready && !self.shard.conns.is_partitioned()
     }
 
-    /// A graceful stop has finished: no SEND and no call is owed its answer, all connections are closed or have had their time for it,
-    /// nothing waits for the disk, and what was handed on is written down, unless the grace was too short for that.
+    /// Returns whether a graceful shutdown has finished, which requires all of the following:
+    ///
+    /// - All SENDs and API calls have a response and the distribution progress is written, or the grace period has
+    ///   expired.
+    /// - All connections are closed, or their close timeout has expired.
+    /// - All writes started within the grace period have completed, and all outputs have been polled.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         let shard = self.shard;
@@ -44,50 +49,52 @@ impl<'a> ShardView<'a> {
             && shard.ctx.pending_outputs() == 0
     }
 
-    /// What was handed on is written down, and on disk: the next process has nothing to hand on again. A write that failed has left
-    /// nothing to wait for, and nothing on disk.
+    /// Returns whether the distribution progress of all channels is on disk, so that the next process has nothing to
+    /// redeliver. Returns `false` after a failed write, even though no write is pending then.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.shard.is_flushed() && self.shard.ctx.is_store_idle() && !self.shard.ctx.halted
     }
 
-    /// A write failed: the shard makes no further promise and the process must end.
+    /// Returns whether a fatal storage error has halted the shard. A halted shard sends no more acks, and the process
+    /// must exit.
     #[must_use]
     pub fn is_halted(&self) -> bool {
         self.shard.ctx.halted
     }
 
-    /// The node differs from the stored state of its cluster, and the process must end. [`Self::cluster`] says why.
+    /// Returns whether this node conflicts with the stored cluster state. If so, the process must exit, and
+    /// [`Self::cluster`] gives the reason.
     #[must_use]
     pub fn has_cluster_mismatch(&self) -> bool {
         self.shard.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some())
     }
 
-    /// The cluster's slot, if it is at this shard.
+    /// Returns the status of the cluster slot, or `None` if this shard does not host it.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterReport> {
         Some(self.shard.cluster.as_ref()?.report(&self.shard.ctx, &self.shard.slots))
     }
 
-    /// Latencies and refusals.
+    /// Returns the latency histograms and the refusal counts.
     #[must_use]
     pub const fn histograms(&self) -> &'a Histograms {
         &self.shard.ctx.histograms
     }
 
-    /// Bytes by kind of frame.
+    /// Returns the byte counts by frame type.
     #[must_use]
     pub const fn frame_bytes(&self) -> &'a FrameBytes {
         &self.shard.ctx.frame_bytes
     }
 
-    /// What it did lately.
+    /// Returns the timeline of recent message and connection steps.
     #[must_use]
     pub const fn timeline(&self) -> &'a Timeline {
         &self.shard.ctx.timeline
     }
 
-    /// The slots that this shard leads.
+    /// Returns a report for each slot that this shard leads.
     pub fn slot_reports(&self) -> impl Iterator<Item = SlotReport> {
         let shard = self.shard;
         (0..shard.ctx.config.slots)
@@ -95,100 +102,106 @@ impl<'a> ShardView<'a> {
             .filter_map(|slot| shard.slots.report(&shard.ctx, slot, shard.transfers.target(slot)))
     }
 
-    /// Open sockets.
+    /// Returns the number of open client connections.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.shard.conns.len()
     }
 
-    /// Of these, how many read too slowly: too much waits to be written to them.
+    /// Returns the number of connections that read too slowly, so that their output buffer is over its threshold.
     #[must_use]
     pub fn lagging(&self) -> usize {
         self.shard.conns.lagging_count()
     }
 
-    /// Connections that have missed something and will still get it. Looks at all of them: not for every turn.
+    /// Returns the number of connections that have missed messages and will still receive them. This scans all
+    /// connections, so do not call it on every turn.
     #[must_use]
     pub fn catching_up(&self) -> usize {
         self.shard.conns.catching_up_count()
     }
 
-    /// Bytes that wait to be written to them.
+    /// Returns the total size of all client output buffers in bytes.
     #[must_use]
     pub fn output_buffer_bytes(&self) -> usize {
         self.shard.conns.output_buffer_bytes()
     }
 
-    /// One of them, if it is authenticated.
+    /// Returns the statistics of a connection, or `None` if it is unknown or not authenticated.
     #[must_use]
     pub fn connection(&self, id: ConnId) -> Option<ConnStats> {
         self.shard.conns.stats(id)
     }
 
-    /// Users with at least one authenticated connection, by user authority.
+    /// Returns the number of users with at least one authenticated connection, among the users for which this shard is
+    /// the authority.
     #[must_use]
     pub fn users_online(&self) -> usize {
         self.shard.users.online_count()
     }
 
-    /// The connections that the registries of this shard name.
+    /// Returns all connections in this shard's presence registries.
     pub fn registered_conns(&self) -> impl Iterator<Item = ConnRef> {
         let users = &self.shard.users;
         users.uids().flat_map(|uid| users.registered_conns(uid)).map(|entry| entry.conn)
     }
 
-    /// Channels in memory.
+    /// Returns the number of channels in memory.
     #[must_use]
     pub fn channels(&self) -> usize {
         self.shard.channels.len()
     }
 
-    /// Bytes of messages that are being written and are in memory only: they go when nobody adds to them for long.
+    /// Returns the size in bytes of streamed message text that exists only in memory. The text is evicted when its
+    /// stream stays idle.
     #[must_use]
     pub fn stream_bytes(&self) -> usize {
         self.shard.channels.stream_bytes()
     }
 
-    /// (committed seq, distributed seq) of a channel that is in memory and serves.
+    /// Returns (committed seq, distributed seq) of a channel, or `None` unless the channel is in memory and serving.
     #[must_use]
     pub fn channel_seqs(&self, key: &ChannelKey) -> Option<(u64, u64)> {
         self.shard.channels.watermarks(key)
     }
 
-    /// The generation of a channel that is in memory.
+    /// Returns the generation of a channel, or `None` if the channel is not in memory.
     #[must_use]
     pub fn channel_generation(&self, key: &ChannelKey) -> Option<u64> {
         self.shard.channels.generation(key)
     }
 
-    /// Who leads each slot, as far as this shard was told.
+    /// Returns the leader of each slot, as known to this shard.
     #[must_use]
     pub fn routes(&self) -> &'a crate::route::Routes {
         &self.shard.ctx.routes
     }
 
-    /// Whether this replica leads a channel.
+    /// Returns whether this shard's replica leads the channel.
     #[must_use]
     pub fn leads_channel(&self, key: &ChannelKey) -> bool {
         self.shard.channels.is_leader(key)
     }
 
-    /// Whether a slot of this shard is led by it and serves; None: it belongs to another shard.
+    /// Returns whether this shard leads and serves `slot`, or `None` if the slot belongs to another shard.
     #[must_use]
     pub fn leads_slot(&self, slot: SlotId) -> Option<bool> {
         self.shard.slots.hosts(slot).then(|| self.shard.slots.leads(slot))
     }
 
+    /// Returns the counters for shard messages exchanged with other nodes.
     #[must_use]
     pub fn shard_link_counters(&self) -> &'a ShardLinkCounters {
         self.shard.ctx.shard_links.counters()
     }
 
+    /// Returns the counters for Raft traffic exchanged with other nodes.
     #[must_use]
     pub fn link_counters(&self) -> &'a LinkCounters {
         self.shard.ctx.links.counters()
     }
 
+    /// Returns the shard's event counters, which accumulate from startup.
     #[must_use]
     pub fn counters(&self) -> &'a Counters {
         &self.shard.ctx.counters

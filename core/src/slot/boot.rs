@@ -1,4 +1,6 @@
-//! Hydration of a slot: hard state, log shape, entries not yet applied; then the scan for dirty channels.
+//! Recovers a slot from disk at startup: its Raft hard state, its log bounds and the entries that are not applied yet.
+//!
+//! This module also scans a slot for dirty channels, which the slot's leader does each time it starts serving.
 
 use super::slots::{ReadRetry, Slot, SlotPhase, SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter};
@@ -21,6 +23,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Slot {
+    /// Loads the slot's persistent Raft state. [`Self::recover`] expects the results in the order of these queries.
     pub(super) fn start_boot(&self, ctx: &mut Ctx) {
         use keys::table::{APPLIED, COMMIT_HINT, ENTRY, EPOCH_MARKER, HARD_STATE, NEXT_CHANNEL_NO, SNAPSHOT};
         let get = |family, table| Query::Get { family, key: keys::singleton(self.id, table) };
@@ -46,12 +49,15 @@ impl Slot {
         );
     }
 
+    /// Returns the slot's voters and learners. They come from the node's configuration and are not stored in the log.
     pub(super) fn membership(&self, ctx: &Ctx) -> Arc<Config> {
         let learners = ctx.config.learners(self.id);
         let learners = ctx.mutate(Mutant::ClusterSlotSkipsLearners, learners, Vec::new());
         Arc::new(Config { learners, ..Config::with_voters(ctx.config.voters(self.id, ctx.store)) })
     }
 
+    /// Creates the Raft group from the rows that [`Self::start_boot`] loaded, or schedules the restart of an
+    /// interrupted snapshot restore.
     fn recover(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Result<(), CorruptRow> {
         let mut results = results.into_iter();
         let hard_state: HardState = decode_or_default(results.next())?;
@@ -60,7 +66,7 @@ impl Slot {
         let applied: AppliedIndex = decode_or_default(results.next())?;
         let staged: SnapshotRow = decode_or_default(results.next())?;
         if applied.index < hint.base.index {
-            // Stopped after the log's beginning was written, and before the snapshot's rows were in place.
+            // The process stopped after the snapshot's base was persisted, but before its rows were restored.
             if staged.base != hint.base {
                 return Err(CorruptRow);
             }
@@ -69,7 +75,8 @@ impl Slot {
         }
         let mut next_page = || results.next().and_then(|next_page| next_page.into_page().ok()).ok_or(CorruptRow);
         let last = next_page()?.0.first().map_or(Some(0), |(k, _)| parse_key_index(k)).ok_or(CorruptRow)?;
-        // Without the newest epochs the replica would not know what it promised.
+        // All epoch markers must fit in one page. Without the newest ones, the replica would not know the epochs of the
+        // entries that it acknowledged.
         let (rows, false) = next_page()? else {
             return Err(CorruptRow);
         };
@@ -81,7 +88,7 @@ impl Slot {
         let hw = hint.hw.max(applied.index).min(log.end().index);
         let membership = self.membership(ctx);
         let voted_for = (hard_state.voted_for.0 > 0).then(|| {
-            // A vote for a store that is no member any more still binds: nobody else gets it in this epoch.
+            // A vote for a removed member is still binding: no other candidate may get the vote in this epoch.
             let removed = Replica { node: hard_state.voted_for, store: StoreId(0) };
             membership.voters.iter().copied().find(|r| r.node == hard_state.voted_for).unwrap_or(removed)
         });
@@ -107,6 +114,7 @@ impl Slot {
         Ok(())
     }
 
+    /// Loads a page of log entries, starting at index `from`.
     fn load_entries(&mut self, ctx: &mut Ctx, from: u64) {
         debug_assert_eq!(from, self.last_queued_index() + 1, "entries are queued in order");
         self.entries_from = from;
@@ -124,12 +132,13 @@ impl Slot {
         );
     }
 
-    /// The last entry that is applied or queued.
+    /// Returns the index of the last entry that is applied or queued.
     fn last_queued_index(&self) -> u64 {
         self.queue.back().map_or(self.applied, |p| p.index)
     }
 
-    /// Queues a page of entries, as far as they are still those of the log: a leader may have cut some since.
+    /// Queues a loaded page of entries. Stops at the first entry that is no longer in the log, because a leader may
+    /// have truncated the log during the load.
     fn queue_entries(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Result<(), CorruptRow> {
         let (rows, _) = QueryResult::page(Some(results)).map_err(|_| CorruptRow)?;
         let Some(end) = self.group.as_ref().map(|g| g.log().end().index) else { return Err(CorruptRow) };
@@ -146,14 +155,15 @@ impl Slot {
         if self.last_queued_index() > before || end <= before || self.truncated { Ok(()) } else { Err(CorruptRow) }
     }
 
-    /// Channels that may owe distribution.
+    /// Loads a page of the slot's dirty channels, which may have undistributed messages.
     pub(super) fn start_dirty_scan(&self, ctx: &mut Ctx, after: Option<Bytes>) {
         let page = dirty_page_query(ctx, self.id, after.as_ref());
         ctx.load(LoadWaiter::SlotDirty(self.id.0, after), [page]);
     }
 }
 
-/// A page of the dirty rows of a slot: from the start of the table, or after the last key of the page before.
+/// Returns the query for one page of a slot's dirty channel rows. `after` is the last key of the previous page, or
+/// `None` for the first page.
 #[must_use]
 pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
     Query::Range {
@@ -167,9 +177,10 @@ pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query
 }
 
 impl Slots {
-    /// Everything is read: the replica takes part. A sole voter has nobody to wait for, and stands at once.
+    /// Moves a fully loaded slot to [`SlotPhase::Running`]. A sole voter campaigns immediately.
     fn start_running(&mut self, ctx: &mut Ctx, id: u16) {
-        // One that stopped while a snapshot was put in place has missed what its replica was told since.
+        // A slot that stopped during a snapshot restore stays stopped, because its Raft group has missed inputs since
+        // then.
         if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != SlotPhase::Stopped) {
             slot.phase = SlotPhase::Running;
             slot.apply(ctx, &mut self.outcomes);
@@ -181,6 +192,7 @@ impl Slots {
         }
     }
 
+    /// Stops a slot whose stored state is corrupt.
     pub(super) fn fail_boot(&mut self, ctx: &mut Ctx, id: u16) {
         if let Some(slot) = self.slots.get_mut(&id) {
             slot.phase = SlotPhase::Stopped;
@@ -188,10 +200,11 @@ impl Slots {
         self.after_step(ctx, id);
         ctx.observe(Observation::SlotStopped {
             slot: SlotId(id),
-            reason: "its stored state is damaged; restore it from a replica or a backup",
+            reason: "its stored state is corrupt; restore it from a replica or a backup",
         });
     }
 
+    /// Recovers slot `id` from its loaded Raft state. A transient read error is retried, and corruption stops the slot.
     pub fn on_boot_rows(&mut self, ctx: &mut Ctx, id: u16, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
@@ -206,7 +219,7 @@ impl Slots {
         self.continue_loading(ctx, id);
     }
 
-    /// Queues the entries that are not applied; then the replica's owner takes part.
+    /// Loads the next page of unapplied entries, or starts running the slot if all of them are queued.
     pub(super) fn continue_loading(&mut self, ctx: &mut Ctx, id: u16) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let next = slot.last_queued_index() + 1;
@@ -217,6 +230,7 @@ impl Slots {
         }
     }
 
+    /// Handles a loaded page of log entries that starts at index `from`. Ignores the result of an outdated load.
     pub fn on_entries(&mut self, ctx: &mut Ctx, id: u16, from: u64, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
@@ -233,7 +247,8 @@ impl Slots {
         }
     }
 
-    /// A page of dirty channels to activate.
+    /// Handles a loaded page of dirty channel rows and returns the channels to activate. Also loads the next page, if
+    /// there is one.
     pub fn on_dirty_page(
         &mut self,
         ctx: &mut Ctx,
@@ -248,13 +263,14 @@ impl Slots {
             return Vec::new();
         };
         let Ok((rows, more)) = QueryResult::page(Some(results)) else {
-            // What these channels owe is unknown: better to serve nothing of this slot than to forget it.
+            // The channels with undistributed messages are unknown. Stop the slot instead of leaving their messages
+            // undelivered.
             if let Some(slot) = self.slots.get_mut(&id) {
                 slot.phase = SlotPhase::Stopped;
             }
             ctx.observe(Observation::SlotStopped {
                 slot: SlotId(id),
-                reason: "its list of dirty channels cannot be read",
+                reason: "its table of dirty channels is corrupt; restore it from a replica or a backup",
             });
             self.after_step(ctx, id);
             return Vec::new();
@@ -269,7 +285,8 @@ impl Slots {
     }
 }
 
-/// What a load found, unless the store could not read just now.
+/// Returns the results of a load, or `None` if it failed with an error that a retry may fix. Corruption is not
+/// transient, so such results are returned.
 pub(super) fn unless_transient_error(results: Option<Vec<QueryResult>>) -> Option<Vec<QueryResult>> {
     results.filter(|f| !f.iter().any(|f| matches!(f, QueryResult::Unreadable(fault) if *fault != StoreFault::Corrupt)))
 }
@@ -278,7 +295,7 @@ fn decode_or_default<T: RowFormat + Default>(result: Option<QueryResult>) -> Res
     QueryResult::decode_row(result).map(Option::unwrap_or_default)
 }
 
-/// The last eight bytes of a slot's entry or mark key.
+/// Parses the number in a slot's log key: the index of an entry, or the epoch of an epoch marker.
 pub(super) fn parse_key_index(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }

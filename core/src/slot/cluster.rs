@@ -1,5 +1,8 @@
-//! The cluster's slot (cluster-and-raft 4.22). Whoever begins to lead it proposes what its node was started with, and every node judges
-//! itself by its own replica: at its start, and after each change.
+//! The cluster slot, which replicates the cluster's identity, shared settings and feature level (cluster-and-raft
+//! 4.22).
+//!
+//! Each new leader of this slot proposes the state that its node was started with. Every node validates its own
+//! configuration against its local replica, at startup and after each change.
 
 use super::boot::unless_transient_error;
 use super::{SlotWaiter, Slots};
@@ -20,22 +23,25 @@ use alloc::vec::Vec;
 
 pub use wukong_api::status::ClusterReport;
 
-/// See the module. Only at the shard of that slot.
+/// Validates this node's configuration against the replicated cluster state. It exists only on the shard that hosts the
+/// cluster slot.
 #[derive(Clone, Debug)]
 pub struct ClusterSlot {
     id: SlotId,
+    /// The state that this node was started with.
     local: ClusterState,
+    /// The state in the local replica, or `None` if none has been loaded.
     stored: Option<ClusterState>,
-    /// Of [`ClusterState::check`]; none before the first read.
+    /// The result of [`ClusterState::check`], or `None` before the first load completes.
     check_result: Option<Result<bool, ClusterJoinError>>,
     reading: bool,
-    /// The row changed since the read under way began.
+    /// Whether the row may have changed since the load in flight started.
     needs_reread: bool,
     timer_at: Instant,
 }
 
 impl ClusterSlot {
-    /// None: it is not at this shard.
+    /// Starts to load the stored cluster state. Returns `None` if this shard does not host a cluster slot.
     pub fn boot(ctx: &mut Ctx) -> Option<Self> {
         let (id, local) = (ctx.config.cluster_slot().filter(|id| ctx.config.hosts(*id))?, ctx.config.state.clone()?);
         let mut slot = Self {
@@ -51,22 +57,26 @@ impl ClusterSlot {
         Some(slot)
     }
 
+    /// Returns the id of the cluster slot, which no key hashes to.
     #[must_use]
     pub const fn id(&self) -> SlotId {
         self.id
     }
 
-    /// Also when nothing will change: without entries the log would never be compacted, and the marks of its epochs would pile up.
+    /// Proposes this node's cluster state.
+    ///
+    /// The state is proposed even if it is unchanged. A log without entries would never be compacted, and its epoch
+    /// markers would accumulate.
     pub fn on_leadership_won(&self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut local = Box::new(self.local.clone());
         if ctx.mutant(Mutant::NewLeaderOverwritesSettings) && self.stored.is_some() {
             local.revision += 1;
         }
-        // It is refused only if the slot is lost again, and then the next leader proposes.
+        // The proposal fails only if leadership is lost again. The next leader then makes its own proposal.
         slots.propose(ctx, self.id, Command::Cluster(local), SlotWaiter::NoWaiter);
     }
 
-    /// The row may have changed.
+    /// Reloads the stored cluster state after a possible change. If a load is in flight, the reload follows it.
     pub fn read(&mut self, ctx: &mut Ctx) {
         self.needs_reread = core::mem::replace(&mut self.reading, true);
         if !self.needs_reread {
@@ -75,7 +85,7 @@ impl ClusterSlot {
         }
     }
 
-    /// `None` = the store could not read.
+    /// Validates this node against the loaded state. `None` means that the load failed, in which case it is retried.
     pub fn on_row(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
         self.reading = false;
         if self.needs_reread {
@@ -94,28 +104,33 @@ impl ClusterSlot {
         }
     }
 
+    /// Retries a failed load.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
         self.read(ctx);
     }
 
-    /// Whether the node may serve. A damaged replica does not keep it from that: it is linked only with nodes that have its settings.
+    /// Returns `true` if this node may serve requests.
+    ///
+    /// A corrupt replica does not prevent serving, because the node links only to nodes that have the same settings.
     #[must_use]
     pub fn is_admitted(&self, slots: &Slots) -> bool {
         matches!(self.check_result, Some(Ok(is_match)) if is_match || slots.has_stopped(self.id))
     }
 
-    /// Why the process has to end.
+    /// Returns the mismatch with the stored cluster state that requires this process to exit, if there is one.
     #[must_use]
     pub fn join_error(&self) -> Option<&ClusterJoinError> {
         self.check_result.as_ref()?.as_ref().err()
     }
 
+    /// Returns 1 if a load is in flight or waiting for a retry, and 0 otherwise.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         usize::from(self.reading || self.timer_at != Instant::NEVER)
     }
 
+    /// Returns this node's view of the cluster slot, for status output.
     #[must_use]
     pub fn report(&self, ctx: &Ctx, slots: &Slots) -> ClusterReport {
         ClusterReport {

@@ -1,5 +1,8 @@
-//! Confirmed reads of a slot (cluster-and-raft 4.14). A leader that is cut off believes in itself for a while, and its tables grow old:
-//! whoever wants to read them waits until a majority has echoed a later beat. All who ask within one drain share a round.
+//! Confirms slot leadership before a read, like Raft's ReadIndex (cluster-and-raft 4.14).
+//!
+//! A partitioned leader does not notice immediately that it was replaced, so its tables may be stale. A reader
+//! therefore waits until a quorum acknowledges a heartbeat that was sent after the read arrived. All reads that arrive
+//! during one drain of the shard share one confirmation round.
 
 use super::group::WaiterOutcomes;
 use super::slots::{Slot, SlotPhase, SlotWaiter, Slots};
@@ -11,19 +14,22 @@ use crate::tables::Outcome;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+/// One heartbeat round and the readers that wait for it.
 #[derive(Clone, Debug)]
 struct Round {
     number: u64,
-    /// What has to be applied; none until the beat is echoed.
+    /// The index that must be applied before the reads proceed, or `None` until a quorum acknowledges the heartbeat.
     index: Option<u64>,
     waiters: Vec<SlotWaiter>,
 }
 
-/// Who waits for the confirmation of one slot.
+/// The readers that wait for leadership confirmation of one slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confirmations {
-    /// They came after the last round began, whose beat proves nothing for them.
+    /// Readers that arrived after the last round started. They need a new round, because an earlier heartbeat does not
+    /// confirm them.
     waiting: Vec<SlotWaiter>,
+    /// The rounds in flight, oldest first.
     rounds: VecDeque<Round>,
     last_round: u64,
 }
@@ -41,7 +47,7 @@ impl Confirmations {
         !self.waiting.is_empty() && self.rounds.len() < limits::CONFIRM_ROUNDS_MAX
     }
 
-    /// The group answered a round. No index: no majority echoed in time.
+    /// Handles the Raft group's result for a round. `index` is `None` if no quorum responded in time.
     pub fn on_read_ready(&mut self, outcomes: &mut WaiterOutcomes, number: u64, index: Option<u64>) {
         let Some(position) = self.rounds.iter().position(|round| round.number == number) else { return };
         if index.is_some() {
@@ -53,7 +59,8 @@ impl Confirmations {
 }
 
 impl Slot {
-    /// Tells those whose wait is over. True: another round is due.
+    /// Resolves the waiters of completed rounds, or fails all waiters if the slot is not serving. Returns `true` if a
+    /// new round should start.
     pub(super) fn finish_confirm_rounds(&mut self, outcomes: &mut WaiterOutcomes) -> bool {
         let (confirmations, applied) = (&mut self.confirmations, self.applied);
         if self.phase != SlotPhase::Serving {
@@ -70,8 +77,11 @@ impl Slot {
 }
 
 impl Slots {
-    /// `waiter` is told once. [`Outcome::Done`]: the slot was still led here after this call, and everything that was committed before is
-    /// applied, so loads see it. [`Outcome::Stale`]: it is not led here, or no majority said so. Those that are done keep their order.
+    /// Confirms that this shard still leads the slot. `waiter` receives exactly one outcome in [`Self::outcomes`]:
+    ///
+    /// - [`Outcome::Done`]: the shard was the leader at some time after this call, and all entries committed before the
+    ///   call are applied and visible to loads. Confirmed waiters are reported in call order.
+    /// - [`Outcome::Stale`]: the shard is not the leader, or no quorum confirmed it in time.
     pub fn confirm(&mut self, ctx: &mut Ctx, id: SlotId, waiter: SlotWaiter) {
         match self.slots.get_mut(&id.0).filter(|slot| slot.phase == SlotPhase::Serving) {
             None => self.outcomes.push_back((waiter, Outcome::Stale)),
@@ -83,13 +93,14 @@ impl Slots {
         }
     }
 
-    /// Whether the next drain has somebody to tell, or a round to begin.
+    /// Returns `true` if the shard must drain again, to dispatch outcomes, handle lost leadership or start a
+    /// confirmation round.
     #[must_use]
     pub fn wants_drain(&self) -> bool {
         self.confirm_round_due || !self.outcomes.is_empty() || !self.leadership_lost.is_empty()
     }
 
-    /// Begins a round for those who have gathered since the last drain.
+    /// Starts a confirmation round for each slot that has new waiters, unless it has too many rounds in flight.
     pub fn start_confirm_rounds(&mut self, ctx: &mut Ctx) {
         if !core::mem::take(&mut self.confirm_round_due) {
             return;

@@ -1,5 +1,9 @@
-//! What the slot leader does for one channel group: elections by fence-then-lead, handover, change of members
-//! (cluster-and-raft 4.18). It derives everything from the committed record, so a new slot leader continues where the old one was.
+//! The controller that a slot leader runs for each channel's Raft group (cluster-and-raft 4.18).
+//!
+//! It elects the channel's leader, hands over leadership and changes the membership. An election increments the epoch,
+//! fences a quorum of replicas against older epochs, and picks the replica with the most up-to-date log. The controller
+//! derives its actions from the committed [`Assignment`], so a new slot leader continues where the previous one
+//! stopped.
 
 use crate::ids::{Epoch, Incarnation, Position};
 use crate::mutants::RaftMutant;
@@ -12,63 +16,80 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// What the controller wants done.
+/// An action that the caller of [`Controller::poll`] must execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControllerAction {
+    /// Propose this change of the assignment to the slot's log.
     Propose(AssignCommand),
-    /// Ask `to` to promise the epoch, and for what it has.
+    /// Request that a replica reject older epochs and report its durable log position.
     Fence {
+        /// The replica to fence.
         to: Replica,
+        /// The epoch whose leader is being elected.
         epoch: Epoch,
     },
-    /// Tell a replica what is committed.
+    /// Send the committed assignment to a replica.
     Assign {
+        /// The replica to notify.
         to: Replica,
+        /// The assignment as committed in the slot.
         assignment: Arc<Assignment>,
     },
-    /// Ask the leader to give way.
+    /// Request that the channel's leader hand over its leadership.
     Handover {
+        /// The current leader, which receives the request.
         leader: Replica,
+        /// The voter that should become the leader.
         target: Replica,
     },
 }
 
-/// What a replica answered to a fence.
+/// A replica's response to a fence request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceResponse {
+    /// The replica that responded.
     pub from: Replica,
+    /// The incarnation of the replica's process.
     pub incarnation: Incarnation,
+    /// The fenced epoch. The replica rejects all older epochs.
     pub epoch: Epoch,
+    /// The last position that is durable in the replica's log.
     pub durable: Position,
+    /// Whether the replica's log is corrupt. A corrupt replica cannot be elected and does not count toward the quorum.
     pub corrupt: bool,
 }
 
-/// A goal of the operator or of placement.
+/// A target state for a channel's group, requested by an operator or by replica placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DesiredState {
-    /// These voters, by way of learners and a joint config.
+    /// The group has exactly these voters. New voters catch up as learners and then join through a joint configuration.
     Voters(Vec<Replica>),
-    /// This leader, by handover.
+    /// This voter leads the group, after a handover.
     Leader(Replica),
-    /// The channel is deleted: by a fence round that nobody wins, so that nothing is committed after it.
+    /// The channel is deleted. A fence round that elects no leader ensures that nothing is committed afterward.
     Deleted,
 }
 
-/// See the module.
+/// A state machine that drives one channel's Raft group toward a ready leader and its [`DesiredState`].
+///
+/// It performs no I/O. After each input, the caller executes the actions that [`Self::poll`] returns.
 #[derive(Clone, Debug)]
 pub struct Controller {
+    /// The channel's latest committed assignment.
     pub assignment: Arc<Assignment>,
+    /// The latest response of each replica in the current epoch's fence round.
     fence_responses: Vec<FenceResponse>,
-    /// Epoch in which the leader said that its mark is committed.
+    /// The last epoch in which the leader reported that its epoch marker is committed.
     ready_epoch: Epoch,
-    /// Learners that caught up in the current epoch.
+    /// The learners that have caught up in the current epoch.
     caught_up: Vec<Replica>,
+    /// The state to move the group to, or `None` if no change is in progress.
     pub desired: Option<DesiredState>,
-    /// Wins a fence round among those that have equally much.
+    /// The replica that wins an election among replicas with equally up-to-date logs, if any.
     pub preferred: Option<Replica>,
     retry_at: Instant,
     backoff: Duration,
-    /// A proposal is in the slot's log; another one would only be stale.
+    /// Whether a proposal is in flight in the slot's log. A second proposal would be rejected as stale.
     proposed: bool,
     out: VecDeque<ControllerAction>,
     mutant: Option<RaftMutant>,
@@ -78,7 +99,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 impl Controller {
-    /// Takes charge of a channel whose record is committed and applied here.
+    /// Creates a controller for a channel whose assignment is committed and applied on this node. `mutant` is `None`
+    /// outside mutation tests.
     #[must_use]
     pub fn new(now: Instant, assignment: Arc<Assignment>, mutant: Option<RaftMutant>) -> Self {
         let mut controller = Self {
@@ -98,16 +120,19 @@ impl Controller {
         controller
     }
 
-    /// For reports: what it waits for.
+    /// Returns the desired state, the last ready epoch, the caught-up learners and whether a proposal is in flight, for
+    /// diagnostics.
     #[must_use]
     pub fn debug_state(&self) -> (&Option<DesiredState>, Epoch, &[Replica], bool) {
         (&self.desired, self.ready_epoch, &self.caught_up, self.proposed)
     }
 
+    /// Returns the next action to execute, or `None` if there is none.
     pub fn poll(&mut self) -> Option<ControllerAction> {
         self.out.pop_front()
     }
 
+    /// Returns the time at which [`Self::on_tick`] must be called, or [`Instant::NEVER`] if no retry is scheduled.
     #[must_use]
     pub const fn deadline(&self) -> Instant {
         self.retry_at
@@ -121,7 +146,7 @@ impl Controller {
         if self.mutant(mutant) { mutated } else { correct }
     }
 
-    /// The record changed, or a proposal turned out to be stale.
+    /// Handles the current assignment after it changed or after a proposal was rejected as stale.
     pub fn on_assignment(&mut self, now: Instant, assignment: Arc<Assignment>) {
         if assignment.epoch != self.assignment.epoch || assignment.generation != self.assignment.generation {
             self.fence_responses.clear();
@@ -136,7 +161,9 @@ impl Controller {
         self.reconcile(now);
     }
 
-    /// The leader is gone, or useless: the next epoch.
+    /// Proposes a new epoch to replace a leader that has failed or cannot make progress.
+    ///
+    /// Does nothing if a proposal or an election is in progress, or if the channel is deleted.
     pub fn elect(&mut self, now: Instant) {
         let a = &self.assignment;
         if !self.proposed && a.leader.is_some() && !a.deleted {
@@ -149,11 +176,13 @@ impl Controller {
         }
     }
 
+    /// Replaces the desired state and takes the first step toward it.
     pub fn set_desired(&mut self, now: Instant, desired: DesiredState) {
         self.desired = Some(desired);
         self.reconcile(now);
     }
 
+    /// Retries outstanding requests and proposals if [`Self::deadline`] has passed.
     pub fn on_tick(&mut self, now: Instant) {
         if now >= self.retry_at {
             self.proposed = false;
@@ -161,7 +190,8 @@ impl Controller {
         }
     }
 
-    /// A promise of the epoch being elected.
+    /// Records a fence response, and proposes a leader once a quorum has responded. Ignores responses that do not
+    /// belong to the current election.
     pub fn on_fence_response(&mut self, response: FenceResponse) {
         if self.assignment.leader.is_some() || response.epoch != self.assignment.epoch {
             return;
@@ -173,6 +203,9 @@ impl Controller {
         self.try_choose_leader();
     }
 
+    /// Handles a report from the replica `from`. Ignores reports from other epochs.
+    ///
+    /// `incarnation` returns the current incarnation of a replica's process, or `None` if it is unknown.
     pub fn on_report(
         &mut self,
         now: Instant,
@@ -212,7 +245,7 @@ impl Controller {
             self.out.push_back(ControllerAction::Propose(command));
             self.schedule_retry(now);
         } else if changed {
-            // Not `act`: what it sends would be answered by the same reports.
+            // Do not call `reconcile` here: the assignments that it sends would trigger the same reports again.
             if self.step_toward_desired() {
                 self.schedule_retry(now);
             }
@@ -235,7 +268,7 @@ impl Controller {
         all
     }
 
-    /// One look at the record: what is missing is asked for, or asked for again.
+    /// Compares the assignment with the desired state, and sends or resends the requests that are still needed.
     fn reconcile(&mut self, now: Instant) {
         self.retry_at = Instant::NEVER;
         if self.assignment.deleted {
@@ -252,12 +285,12 @@ impl Controller {
         }
         let leader = self.assignment.leader.map(|(r, _)| r);
         if self.assignment.voters_out.is_empty() && leader.is_some_and(|r| !self.assignment.voters.contains(&r)) {
-            // It led the others into this config, and has no place in it.
+            // The leader has completed the change to a configuration in which it is not a voter.
             return self.elect(now);
         }
         let in_progress = self.step_toward_desired();
         if self.ready_epoch != self.assignment.epoch || in_progress {
-            // The leader repeats what it has to report.
+            // Resending the assignment makes the leader repeat its reports, in case they were lost.
             for to in self.members() {
                 self.out.push_back(ControllerAction::Assign { to, assignment: Arc::clone(&self.assignment) });
             }
@@ -280,7 +313,8 @@ impl Controller {
         self.try_choose_leader();
     }
 
-    /// A quorum promised: the one of them that has most leads, unless the channel has to go.
+    /// Proposes the voter with the most up-to-date log as leader once a quorum is fenced. Proposes the deletion instead
+    /// if that is the desired state.
     fn try_choose_leader(&mut self) {
         let a = &self.assignment;
         let has_responded =
@@ -300,7 +334,7 @@ impl Controller {
         let rank = |response: &FenceResponse| {
             let pos = response.durable;
             let pos = self.mutate(RaftMutant::ElectionByIndex, pos, Position { epoch: Epoch(0), ..pos });
-            // Ties: a voter of the new half first, then the preferred one, then the lowest node.
+            // On a tie, prefer a voter of the new configuration, then the preferred replica, then the lowest node id.
             (
                 pos,
                 a.voters.contains(&response.from),
@@ -325,7 +359,7 @@ impl Controller {
         }
     }
 
-    /// The planted bug M19: anybody leads, nobody was asked.
+    /// Implements mutant M19: picks an arbitrary leader without a fence round.
     fn choose_leader_unfenced(&mut self) {
         let a = &self.assignment;
         let n = a.epoch.0 as usize % a.voters.len();
@@ -344,7 +378,7 @@ impl Controller {
         }
     }
 
-    /// The next step toward what is wished; true while there is something to wait for.
+    /// Takes the next step toward the desired state. Returns `true` while a change is still in progress.
     fn step_toward_desired(&mut self) -> bool {
         let a = Arc::clone(&self.assignment);
         let (generation, epoch) = (a.generation, a.epoch);
@@ -359,7 +393,7 @@ impl Controller {
                 let leader = a.leader.map(|(r, _)| r);
                 if leader == Some(target) || !a.voters.contains(&target) {
                     self.desired = None;
-                    // A joint config is left whatever else is wished.
+                    // A joint configuration must still be left, regardless of the desired state.
                     return !a.voters_out.is_empty();
                 }
                 if let (Some(leader), true) = (leader, self.ready_epoch == epoch) {

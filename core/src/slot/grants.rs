@@ -1,5 +1,8 @@
-//! The leader's side of leases (semantics 4.6.9; the holder's is `ctx/lease.rs`): it grants them, and a change waits until all shards of
-//! all nodes have forgotten, or no lease from before the change can hold any more.
+//! The leader's side of cache leases (semantics 4.6.9). The holder's side is in `ctx/lease.rs`.
+//!
+//! A lease allows a node to use cached data of the leader's slots. An API call that changes such data responds only
+//! after all shards of all nodes have invalidated their copies, or after all leases granted before the change have
+//! expired.
 
 use super::Slots;
 use crate::ctx::{Ctx, Timer};
@@ -13,21 +16,23 @@ use crate::system;
 use crate::time::Instant;
 use alloc::vec::Vec;
 
-/// A change that is committed and not answered.
+/// A committed change whose API call waits for caches to be invalidated.
 #[derive(Clone, Debug)]
 struct PendingInvalidation {
-    /// They were told, and have not said that they forgot.
+    /// The shards that were notified and have not acknowledged yet.
     unacked: Vec<ShardAddr>,
-    /// When the leases of those who could not be told are out.
+    /// The time at which the leases of all nodes that could not be notified have expired.
     unnotified_expire_at: Instant,
-    /// When everybody's are.
+    /// The time at which the leases of all nodes have expired.
     all_expire_at: Instant,
 }
 
 impl PendingInvalidation {
+    /// Returns the time at which the call may respond if no further acknowledgment arrives.
     fn ready_at(&self, ctx: &Ctx) -> Instant {
         match self.unacked.iter().any(|shard| ctx.is_local(*shard)) {
-            // Their answers are never lost, and a node that is alone has no leases.
+            // Always wait for local shards: their acknowledgments are never lost, and a standalone node has no leases
+            // that could expire.
             true => Instant::NEVER,
             false if self.unacked.is_empty() => self.unnotified_expire_at,
             false => self.all_expire_at,
@@ -35,12 +40,12 @@ impl PendingInvalidation {
     }
 }
 
-/// See the module.
+/// Tracks the leases that this shard has granted, and the API calls that wait for a cache invalidation.
 #[derive(Clone, Debug)]
 pub struct LeaseGrants {
-    /// When the last lease that each node was granted is out.
+    /// The expiry time of the latest lease granted to each node.
     expires_at: BTreeMap<NodeId, Instant>,
-    /// By the number of the call.
+    /// The pending invalidations by call number.
     invalidations: BTreeMap<u64, PendingInvalidation>,
     timer_at: Instant,
 }
@@ -52,13 +57,16 @@ impl Default for LeaseGrants {
 }
 
 impl LeaseGrants {
-    /// Changes that wait.
+    /// Returns the number of calls that wait for an invalidation.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.invalidations.len()
     }
 
-    /// A shard asks for a lease. Who may have been replaced is silent: soon it is sure again, or resigns, and the asker repeats.
+    /// Grants a lease to the requesting shard.
+    ///
+    /// A leader that may have been deposed does not respond. It soon either confirms its leadership or steps down, and
+    /// the requester retries.
     pub fn on_lease_request(&mut self, ctx: &mut Ctx, slots: &Slots, reply_to: Address<u64>) {
         if slots.may_be_deposed(ctx) {
             ctx.counters.leases_withheld += 1;
@@ -68,7 +76,10 @@ impl LeaseGrants {
         ctx.respond(reply_to.shard, ShardResponse::Lease { from: ctx.me(), sent_at: reply_to.id });
     }
 
-    /// A call has changed something of this slot. False: nobody can remember otherwise, and it need not wait.
+    /// Broadcasts an invalidation after `call` changed data in `slot`.
+    ///
+    /// Returns `true` if the call must wait until [`Self::on_invalidated`] or [`Self::on_timer`] releases it. Returns
+    /// `false` if no stale copy can be in use.
     pub fn start_invalidation(
         &mut self,
         ctx: &mut Ctx,
@@ -92,7 +103,8 @@ impl LeaseGrants {
                 .map_or(former_expire_at, |expiry| former_expire_at.max(*expiry))
         };
         let others = ctx.config.replicas.iter().map(|replica| replica.node).filter(|node| *node != ctx.config.node);
-        // Only a leader has told everybody of its epoch, after which they believe no former leader.
+        // If this shard is not the leader, treat all nodes as not notified. Only a leader has announced its epoch,
+        // which makes the other nodes stop trusting former leaders.
         let unnotified = others.filter(|node| ctx.linked_process(*node).is_none() || !slots.leads(slot));
         let pending = PendingInvalidation {
             unacked: ctx.all_shards(),
@@ -108,7 +120,7 @@ impl LeaseGrants {
         true
     }
 
-    /// A shard has forgotten. True: the call is answered now.
+    /// Records that the shard `from` has acknowledged the invalidation. Returns `true` if the call may respond now.
     pub fn on_invalidated(&mut self, ctx: &mut Ctx, call: u64, from: ShardAddr) -> bool {
         let Some(pending) = self.invalidations.get_mut(&call) else { return false };
         pending.unacked.retain(|shard| *shard != from);
@@ -122,12 +134,14 @@ impl LeaseGrants {
         true
     }
 
-    /// The next process of that node knows nothing of what this one was told, and may turn to a former leader.
+    /// Makes all pending invalidations wait for lease expiry after a link went down.
+    ///
+    /// If the peer restarts, its new process has not seen the invalidation and may contact a former leader.
     pub fn on_link_down(&mut self) {
         self.invalidations.values_mut().for_each(|pending| pending.unnotified_expire_at = pending.all_expire_at);
     }
 
-    /// The calls that have waited until the leases were out.
+    /// Removes and returns the calls that may respond because the relevant leases have expired.
     pub fn on_timer(&mut self, ctx: &mut Ctx) -> Vec<u64> {
         self.timer_at = Instant::NEVER;
         let expired = self.invalidations.extract_if(.., |_, pending| pending.ready_at(ctx) <= ctx.now.mono);
@@ -140,8 +154,10 @@ impl LeaseGrants {
 }
 
 impl Slots {
-    /// Whether a slot that is served here may have had another leader for longer than that one reckons with. The role does not tell: a
-    /// process that stood still finds old echoes in its sockets.
+    /// Returns `true` if a slot that this shard serves may have had another leader for longer than the new leader's
+    /// lease wait allows.
+    ///
+    /// The Raft role is not reliable for this: a process that stalled still reads old heartbeat acks from its sockets.
     fn may_be_deposed(&self, ctx: &Ctx) -> bool {
         self.slots.values().any(|slot| {
             let (Some(epoch), Some(group)) = (self.leader_epoch(slot.id), &slot.group) else { return false };
@@ -151,7 +167,8 @@ impl Slots {
         })
     }
 
-    /// From when on nothing holds that a former leader of the slot granted, to others or to itself.
+    /// Returns the time at which all leases granted by former leaders of the slot have expired, including those that
+    /// they granted to themselves.
     fn former_leases_expire_at(&self, ctx: &Ctx, id: SlotId) -> Instant {
         let slot = self.slots.get(&id.0).filter(|_| !ctx.config.is_standalone());
         slot.map_or(Instant(0), |slot| slot.serving_since + limits::LEASE_EXPIRY_AFTER_ELECTION)

@@ -1,4 +1,5 @@
-//! A slot as the owner of its replica: what the group wants written, sent and applied.
+//! Drives the Raft group of a slot: feeds it inputs and executes its outputs, such as log writes, log reads and
+//! messages.
 
 use super::slots::{Slot, SlotPhase, SlotWaiter};
 use super::snapshot::SnapshotTask;
@@ -17,17 +18,18 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Who waits for commands, and what became of them.
+/// A queue of waiters, each with the outcome to report to it.
 pub(super) type WaiterOutcomes = VecDeque<(SlotWaiter, Outcome)>;
 
 impl Slot {
+    /// Returns the time at which the Raft group needs its next tick.
     pub(super) fn deadline(&self) -> Instant {
-        // One that has stopped hands nothing in: what its replica waits for would stay due for ever.
+        // A stopped slot never ticks its group, so the group's deadline would stay due and keep firing the timer.
         let running = self.group.as_ref().filter(|_| self.phase != SlotPhase::Stopped);
         running.map_or(Instant::NEVER, |g| g.deadline())
     }
 
-    /// Somebody leads, this replica or another.
+    /// Returns `true` if this replica is serving or knows that another replica is the leader.
     pub(super) fn knows_leader(&self) -> bool {
         match self.phase {
             SlotPhase::Serving => true,
@@ -36,7 +38,9 @@ impl Slot {
         }
     }
 
-    /// Serves while it leads and has applied what older epochs left. Some: that has just begun, or ended.
+    /// Switches between `Running` and `Serving`. A leader serves once it has applied all entries of earlier epochs.
+    ///
+    /// Returns `Some(true)` if the slot started serving, `Some(false)` if it stopped serving, and `None` otherwise.
     pub(super) fn update_phase(&mut self, now: Instant) -> Option<bool> {
         let group = self.group.as_ref()?;
         let can_serve = group.is_epoch_committed() && group.marker_index().is_some_and(|at| self.applied >= at);
@@ -54,7 +58,7 @@ impl Slot {
         }
     }
 
-    /// Hands an input to the replica, and carries out what it asks for.
+    /// Passes an input to the Raft group and executes the resulting outputs.
     pub(super) fn step(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
@@ -71,7 +75,7 @@ impl Slot {
         self.arm(ctx);
     }
 
-    /// Appends a command. False: the group does not take it now.
+    /// Appends a command to the log. Returns `false` if the Raft group rejects the proposal.
     pub(super) fn propose(
         &mut self,
         ctx: &mut Ctx,
@@ -100,12 +104,12 @@ impl Slot {
             Output::ReadLog { request, from, to, max_bytes } => self.read_log(ctx, request, from, to, max_bytes),
             Output::Committed { .. } => self.apply(ctx, outcomes),
             Output::Outcome { ctx: proposal, outcome: crate::raft::group::Outcome::Unknown } => {
-                // Still in the log, perhaps for good; whoever asked has to ask again.
+                // The entry stays in the log and may still commit. The proposer has to retry.
                 for p in self.queue.iter_mut().filter(|p| p.proposal == proposal && p.waiter != SlotWaiter::NoWaiter) {
                     outcomes.push_back((core::mem::replace(&mut p.waiter, SlotWaiter::NoWaiter), Outcome::Unknown));
                 }
             }
-            // A refused one was never queued; a committed one is told when it is applied.
+            // A rejected proposal was never queued, and a committed one is reported when it is applied.
             Output::Outcome { .. } => {}
             Output::ReadReady { ctx: round, index } => self.confirmations.on_read_ready(outcomes, round, index.ok()),
             Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: self.id, alarm }),
@@ -117,11 +121,12 @@ impl Slot {
                 self.stage_chunk(ctx, &snapshot, offset, &bytes, last);
             }
             Output::Restore { snapshot } => self.schedule_restore(snapshot.base.index),
-            // Roles are looked at after the step, and leaders of slots are not assigned.
+            // Role changes are handled after the step. Reports and quiescing apply only to channel groups.
             Output::Role { .. } | Output::Report(_) | Output::Quiesced { .. } => {}
         }
     }
 
+    /// Adds a Raft storage operation to the shard's write batch.
     fn write_op(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, op: Op) {
         use keys::table::{COMMIT_HINT, HARD_STATE};
         match op {
@@ -163,16 +168,16 @@ impl Slot {
                 ctx.batch().put(Family::Raft, &keys::slot_entry(self.id, index), &row);
                 match self.proposing.take() {
                     Some((command, waiter)) => self.enqueue(ctx, index, command, waiter),
-                    // Read in order, once what is before it is.
+                    // The entry is queued later, when loading reaches its index.
                     None if self.phase == SlotPhase::Loading => {}
                     None => match Command::from_entry(&row) {
                         Ok((_, command)) => self.enqueue(ctx, index, command, SlotWaiter::NoWaiter),
-                        Err(_) => self.stop(ctx, "an entry of its log is of an unknown kind"),
+                        Err(_) => self.stop(ctx, "its log contains an entry of an unknown kind"),
                     },
                 }
             }
             Item::Entry(Entry { body: Body::Config(_), .. }) => {
-                self.stop(ctx, "its members changed, which this version cannot store")
+                self.stop(ctx, "its log contains a membership change, which this version does not support")
             }
         }
     }
@@ -189,6 +194,7 @@ impl Slot {
         ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, keys::table::COMMIT_HINT), |out| hint.encode(out));
     }
 
+    /// Deletes the log entries up to and including `up_to`, and the markers of earlier epochs.
     pub(super) fn delete_log_up_to(&self, ctx: &mut Ctx, up_to: Position) {
         let (from, to) = (keys::slot_entry(self.id, 0), keys::slot_entry(self.id, up_to.index + 1));
         ctx.batch().delete_range(Family::Raft, &from, &to);
@@ -208,7 +214,7 @@ impl Slot {
         ctx.load(LoadWaiter::SlotLog(self.id.0, request), [page]);
     }
 
-    /// Entries that a follower lacks were read. None: the store could not.
+    /// Passes the entries that were loaded for a lagging follower to the Raft group. `None` means that the load failed.
     pub(super) fn on_log_read(
         &mut self,
         ctx: &mut Ctx,
@@ -223,7 +229,7 @@ impl Slot {
     }
 }
 
-/// An entry of a slot's log as it lies on disk.
+/// Decodes a stored entry of a slot's log. Returns `None` if it is corrupt.
 fn decode_entry(key: &Bytes, row: Bytes) -> Option<Entry> {
     let index = super::boot::parse_key_index(key)?;
     let (epoch, _) = Command::from_entry(&row).ok()?;

@@ -1,5 +1,8 @@
-//! A snapshot of a slot that comes in (cluster-and-raft 4.15, P7): its rows wait aside until it is whole and the log begins after it;
-//! then they take the place of what was applied. A crash in between leaves the old state, or is made good at boot.
+//! Installs a slot snapshot on a follower (cluster-and-raft 4.15, P7).
+//!
+//! Incoming rows are first written to a staging table. Once the snapshot is complete and its base is durable as the
+//! start of the log, the staged rows replace the slot's applied state. A crash before that point leaves the old state
+//! intact. After that point, the restore is restarted at boot.
 
 use super::boot::unless_transient_error;
 use super::group::WaiterOutcomes;
@@ -18,34 +21,37 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Rows of a whole snapshot are on their way to where they belong.
+/// The progress of copying a complete snapshot from the staging table to the slot's tables.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotRestore {
-    /// What will be applied then.
+    /// The applied index after the restore.
     base: u64,
     phase: RestorePhase,
-    /// The last row that was taken, as it lies aside.
+    /// The staging key of the last copied row, or `None` before the first page.
     after: Option<Bytes>,
+    /// Whether staged rows remain to be copied.
     more: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RestorePhase {
-    /// The log's new beginning is not durable yet.
+    /// The new base of the log is not durable yet.
     PersistingBase,
-    /// Something under way still knows rows of before.
+    /// Loads, writes or pinned rows still refer to the old state.
     WaitingForIdle,
+    /// The old state is deleted, and the staged rows are being copied.
     Writing,
 }
 
 impl Slot {
-    /// Puts a chunk aside.
+    /// Writes the rows of a received chunk to the staging table.
     pub(super) fn stage_chunk(&mut self, ctx: &mut Ctx, snapshot: &Snapshot, offset: u64, chunk: &Bytes, last: bool) {
         let Ok(mut rows) = decode_chunk(chunk) else {
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Err(()) });
         };
         if rows.is_empty() && offset > 0 && !last {
-            // All rows of the page are younger than the snapshot. A write of nothing never completes.
+            // The leader's page had only rows that are newer than the snapshot. Skip the write, because an empty write
+            // never completes.
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Ok(false) });
         }
         if ctx.mutant(Mutant::SnapshotFirstChunkOnly) && offset > 0 {
@@ -71,7 +77,7 @@ impl Slot {
         ctx.batch().delete_range(Family::Raft, &from, &to);
     }
 
-    /// The log begins at the snapshot's base; what continues it may stay.
+    /// Makes the log start at the snapshot's base. With `keep_log`, the entries after the base are kept.
     pub(super) fn reset_log_to_snapshot(
         &mut self,
         ctx: &mut Ctx,
@@ -83,28 +89,28 @@ impl Slot {
         self.delete_log_up_to(ctx, delete_up_to);
         let hint = CommitHint { hw: base.index, base };
         ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, keys::table::COMMIT_HINT), |out| hint.encode(out));
-        // Until its rows are in place nothing is applied; what the log kept is read again then.
+        // Nothing is applied until the restore completes. The kept entries are then loaded again.
         self.truncate_queue(0, outcomes);
         self.phase = SlotPhase::Loading;
-        // Whatever this replica was sending when it led is not made of the rows that come now.
+        // A snapshot that this replica started to send as leader cannot continue, because its rows are being replaced.
         self.outgoing_snapshot = None;
         self.restoring =
             Some(SnapshotRestore { base: base.index, phase: RestorePhase::PersistingBase, after: None, more: true });
     }
 
-    /// The base is durable: the rows follow.
+    /// Schedules the restore of the staged rows. The snapshot's base must already be durable.
     pub(super) fn schedule_restore(&mut self, base: u64) {
         self.restoring = Some(SnapshotRestore { base, phase: RestorePhase::WaitingForIdle, after: None, more: true });
     }
 
-    /// Begins as soon as nothing is under way that knows rows of before.
+    /// Starts a scheduled restore if no operation in flight refers to the old state.
     pub(super) fn try_start_restore(&mut self, ctx: &mut Ctx) {
         if self.restoring.as_ref().is_some_and(|restore| restore.phase == RestorePhase::WaitingForIdle)
             && self.is_idle()
         {
             self.read_retries.clear();
             self.overlay.clear();
-            let restore = self.restoring.as_mut().expect("just seen");
+            let restore = self.restoring.as_mut().expect("restoring was checked above");
             restore.phase = RestorePhase::Writing;
             let (from, to) = (keys::singleton(self.id, keys::table::APPLIED), keys::applied_rows_range(self.id).1);
             ctx.batch().delete_range(Family::Meta, &from, &to);
@@ -128,6 +134,8 @@ impl Slot {
         ctx.load(LoadWaiter::SlotStagedRows(self.id.0), [page]);
     }
 
+    /// Copies a page of staged rows to the slot's tables. With the last page, also writes the applied index and clears
+    /// the staging table.
     fn on_staged_rows(&mut self, ctx: &mut Ctx, rows: Vec<(Bytes, Bytes)>, more: bool) {
         let Some(restore) = self.restoring.as_mut() else { return };
         restore.more = more;
@@ -148,12 +156,13 @@ impl Slot {
 }
 
 impl Slots {
-    /// A chunk is durable.
+    /// Notifies the Raft group that a staged chunk is durable. `last` is `true` for the snapshot's final chunk.
     pub fn on_chunk_persisted(&mut self, ctx: &mut Ctx, id: u16, snapshot: u64, last: bool) {
         self.step(ctx, id, Input::SnapshotWritten { id: snapshot, outcome: Ok(last) });
     }
 
-    /// Rows of a snapshot to put in place.
+    /// Copies a loaded page of staged rows to the slot's tables. A transient read error is retried, and corruption
+    /// stops the slot.
     pub fn on_staged_rows(&mut self, ctx: &mut Ctx, id: u16, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let Some(results) = unless_transient_error(results) else {
@@ -165,7 +174,7 @@ impl Slots {
         }
     }
 
-    /// They are durable.
+    /// Continues a restore after a page of copied rows is durable: loads the next page, or completes the restore.
     pub fn on_restore_page_persisted(&mut self, ctx: &mut Ctx, id: u16) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         if slot.restoring.as_ref().is_some_and(|restore| restore.more) {

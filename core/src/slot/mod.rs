@@ -1,4 +1,8 @@
-//! Slots: the replication groups of the tables that hold all metadata, and what a slot owes to others.
+//! Slots: the Raft groups that replicate all metadata tables.
+//!
+//! Every user and channel hashes to one slot. [`Slots`] runs the slot replicas of one shard. The submodules also
+//! implement the duties of a slot leader, such as electing channel leaders ([`control`]), granting leases ([`grants`])
+//! and updating membership rows in other slots ([`outbox`]).
 
 pub mod boot;
 pub mod cluster;

@@ -1,7 +1,9 @@
-//! The outbox between slots: what a change of a channel's lists owes to the slots of its users (semantics 6.2.8).
+//! A transactional outbox that propagates changes of a channel's lists to the membership rows in the users' slots
+//! (semantics 6.2.8).
 //!
-//! The rows that say so are written with the change, and go once every slot has committed its part: a crash in between repeats
-//! what is idempotent by version. Only the leader of the channel's slot works on them.
+//! An outbox entry is written atomically with the list change, and is deleted once every target slot has committed its
+//! part. After a crash the entry is sent again, which is idempotent because membership updates are versioned. Only the
+//! leader of the channel's slot processes the entries.
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -22,7 +24,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Users of one slot.
+/// The part of an outbox entry that is sent to one target slot in one request.
 #[derive(Clone, Debug)]
 struct OutboxPart {
     slot: SlotId,
@@ -33,36 +35,41 @@ struct OutboxPart {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PartState {
+    /// The request must be sent, or sent again after a failure.
     Unsent,
+    /// The request is in flight.
     Sent,
+    /// The target slot has committed the update.
     Recorded,
 }
 
+/// An outbox entry that is in memory and not completed yet.
 #[derive(Clone, Debug)]
 struct PendingEntry {
     outbox_entry: Box<OutboxEntry>,
-    /// Empty until it is worked on.
+    /// The requests to the target slots. Empty until the entry is started.
     parts: Vec<OutboxPart>,
     added_at: Instant,
-    /// Calls that are answered once it is paid.
+    /// The API calls that wait for this entry to complete.
     waiting_calls: Vec<u64>,
 }
 
-/// What this shard's slots owe, by slot and index of the command.
+/// The pending outbox entries of the slots that this shard leads.
 #[derive(Clone, Debug)]
 pub struct Outbox {
+    /// The entries, keyed by slot and by the log index of the command that created them.
     entries: BTreeMap<(SlotId, u64), PendingEntry>,
-    /// Entries worked on.
+    /// The number of entries that have been started.
     active: usize,
-    /// Whose entry was begun last.
+    /// The slot of the most recently started entry, for round-robin scheduling.
     last_slot: SlotId,
-    /// Slots of which not everything was read: from which command on.
+    /// The slots whose stored entries are not all loaded, each with the log index at which loading resumes.
     unread: BTreeMap<SlotId, u64>,
     timer_at: Instant,
-    /// The process stops: an entry that is paid no longer begins the next one, so that the disk comes to rest between two ticks of the
-    /// timer. The rest is there for the next process.
+    /// Whether the process is shutting down. A completed entry then no longer starts the next one, so that disk writes
+    /// stop between two timer ticks. The remaining entries stay on disk for the next process.
     shutting_down: bool,
-    /// Calls that need not wait any more.
+    /// The API calls whose wait has ended. The shard drains this list and resumes them.
     pub finished_calls: Vec<u64>,
 }
 
@@ -81,24 +88,25 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// Entries that are not paid.
+    /// Returns the number of pending entries in memory.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
+    /// Returns `true` if no pending entry is in memory.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Of these, how many count as worked on.
+    /// Returns the number of pending entries that have been started.
     #[must_use]
     pub const fn active_count(&self) -> usize {
         self.active
     }
 
-    /// A command was applied that owes rows.
+    /// Adds the entry that the command at log `index` created. Does nothing if this shard does not lead `slot`.
     pub fn add(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, index: u64, outbox_entry: Box<OutboxEntry>) {
         if !slots.leads(slot) {
             return;
@@ -109,13 +117,14 @@ impl Outbox {
         self.start_entries(ctx);
     }
 
-    /// The call is answered once these are paid, or after `limits::OUTBOX_WAIT_TIMEOUT`. False: they are paid already.
+    /// Makes `call` wait until the entry completes or `limits::OUTBOX_WAIT_TIMEOUT` passes. Returns `false` if the
+    /// entry is no longer pending.
     pub fn add_waiting_call(&mut self, slot: SlotId, index: u64, call: u64) -> bool {
         let entry = self.entries.get_mut(&(slot, index));
         entry.map(|e| e.waiting_calls.push(call)).is_some()
     }
 
-    /// The slot is led here now: what it owes is read.
+    /// Starts to load the stored entries of a slot that this shard now leads.
     pub fn on_leadership_won(ctx: &mut Ctx, slot: SlotId) {
         Self::read(ctx, slot, 0);
     }
@@ -132,7 +141,8 @@ impl Outbox {
         ctx.load(LoadWaiter::SlotOutbox(slot.0), [range]);
     }
 
-    /// Reads the next page of each slot whose last one is paid, whatever was added since; only those from command `least` on.
+    /// Loads the next page of each slot whose previous page is completed, even if newer entries are pending. Skips
+    /// slots whose next page starts below the index `from_min`.
     fn read_next_pages(&mut self, ctx: &mut Ctx, from_min: u64) {
         let entries = &self.entries;
         self.unread.retain(|slot, from| {
@@ -144,12 +154,12 @@ impl Outbox {
         });
     }
 
-    /// A graceful stop begins.
+    /// Starts a graceful shutdown. From now on, completing an entry does not start the next one.
     pub const fn start_shutdown(&mut self) {
         self.shutting_down = true;
     }
 
-    /// What a slot owes was read; `None` = the store could not.
+    /// Adds a loaded page of stored entries. `None` means that the load failed, in which case the timer retries it.
     pub fn on_page(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
         let Ok((rows, more)) = QueryResult::page(results) else {
             self.unread.insert(slot, 0);
@@ -162,14 +172,15 @@ impl Outbox {
             self.unread.remove(&slot);
         }
         for (key, row) in rows {
-            // A damaged row would have stopped its slot when it was applied; the others of the page are owed all the same.
+            // Skip a corrupt row, which would have stopped the slot when it was applied. The other rows of the page
+            // must still be processed.
             if let (Some(index), Ok(outbox_entry)) = (keys::parse_numbered(&key), OutboxEntry::decode(&row)) {
                 self.add(ctx, slots, slot, index, Box::new(outbox_entry));
             }
         }
     }
 
-    /// The slot is led here no more.
+    /// Drops the in-memory entries of a slot that this shard no longer leads, and releases their waiting calls.
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.unread.remove(&slot);
         let indexes: Vec<u64> = self.entries.range((slot, 0)..=(slot, u64::MAX)).map(|((_, i), _)| *i).collect();
@@ -185,20 +196,21 @@ impl Outbox {
         }
     }
 
-    /// The oldest entry that waits, of the next slot that has any: a busy slot must not keep the others waiting.
+    /// Returns the oldest unstarted entry of the next slot that has one. Slots take turns, so a busy slot cannot starve
+    /// the others.
     fn next_round_robin(&self) -> Option<(SlotId, u64)> {
         let after_last_slot = (self.last_slot, u64::MAX);
         let mut candidates = self.entries.range(after_last_slot..).chain(self.entries.range(..after_last_slot));
         candidates.find(|(_, entry)| entry.parts.is_empty()).map(|(key, _)| *key)
     }
 
-    /// Begins entries, as far as there is room.
+    /// Starts entries up to the concurrency limit, and arms the timer if work remains.
     fn start_entries(&mut self, ctx: &mut Ctx) {
         while self.active < ctx.config.page_sizes.outbox_in_flight as usize
             && let Some((slot, index)) = self.next_round_robin()
         {
             (self.active, self.last_slot) = (self.active + 1, slot);
-            let entry = self.entries.get_mut(&(slot, index)).expect("just found");
+            let entry = self.entries.get_mut(&(slot, index)).expect("next_round_robin returned an existing entry");
             entry.parts = split_by_slot(ctx, &entry.outbox_entry);
             for part in 0..entry.parts.len() {
                 send_part(ctx, slot, index, entry, part);
@@ -210,7 +222,7 @@ impl Outbox {
         }
     }
 
-    /// Parts that were refused are asked for again; calls that waited long enough are let go.
+    /// Retries failed parts and loads, and releases the calls whose wait has timed out.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
         self.read_next_pages(ctx, 0);
@@ -228,25 +240,28 @@ impl Outbox {
         self.start_entries(ctx);
     }
 
-    /// A slot of users committed its part, or may not have.
+    /// Handles a target slot's response for one part. `recorded` is `false` if the part may not be committed, in which
+    /// case the timer sends it again.
     pub fn on_response(&mut self, ctx: &mut Ctx, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
         let OutboxPartId { slot, index, part } = part_id;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
-        // An entry that waits for its turn has no parts: the question was asked when the slot was led here before.
+        // An unstarted entry has no parts. The response then belongs to a request from an earlier leadership of this
+        // slot.
         let Some(part) = entry.parts.get_mut(part as usize) else { return };
         part.state = if recorded { PartState::Recorded } else { PartState::Unsent };
         if entry.parts.iter().all(|p| p.state == PartState::Recorded) {
-            // Should it be lost, the rows are found by the next leader, and paid again.
+            // If this proposal is lost, the next leader finds the entry and processes it again.
             let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
             if !slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
-                // There may be no next leader, as when a transfer fails: the timer asks for one part again, which leads back here.
+                // There may be no next leader, for example if a transfer fails. Reset one part, so that the timer
+                // resends it and its response retries the proposal.
                 entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
                 return self.finished_calls.append(&mut entry.waiting_calls);
             }
             self.remove_entry(slot, index);
             ctx.counters.outbox_completed += 1;
             if !self.shutting_down {
-                // What could not be read begins at 0, and waits for the timer.
+                // A failed load resumes at index 0. Skip it here, so that only the timer retries it.
                 self.read_next_pages(ctx, 1);
                 self.start_entries(ctx);
             }
@@ -254,10 +269,11 @@ impl Outbox {
     }
 }
 
+/// Groups the users of an entry by their slot. A user's own list produces one part per uid instead.
 fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
     let slot = |uid: &Text| slot_of(uid, ctx.config.slots);
     if outbox_entry.channel.kind == channel_type::PERSON {
-        // Each has a channel of their own with the person whose list it is.
+        // Each listed user has a separate person channel with the owner of the list.
         let person_channel = |uid: &Text| ChannelKey {
             id: channel::compose(uid, &outbox_entry.channel.id),
             kind: outbox_entry.channel.kind,
@@ -292,7 +308,8 @@ fn send_part(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut PendingEntry, 
     ctx.send_to_leader(ctx.slot_leader(p.slot), ShardRequest::Memberships(Box::new(request)));
 }
 
-/// Rows that are due in a slot of users: it records them, or says that it cannot.
+/// Handles an outbox part at the target slot by proposing the membership update. Responds with a failure immediately if
+/// the slot rejects the proposal.
 pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: MembershipsRequest) {
     let MembershipsRequest { reply_to, slot, channel, join, uids } = request;
     let now_ms = ctx.now.wall.0;
@@ -307,7 +324,8 @@ pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: Members
     }
 }
 
-/// They are committed, or perhaps not.
+/// Reports the outcome of a membership update to the outbox that requested it. Only [`Outcome::Done`] counts as
+/// committed.
 pub fn on_recorded(ctx: &mut Ctx, reply_to: Address<OutboxPartId>, outcome: &Outcome) {
     ctx.respond(
         reply_to.shard,

@@ -1,7 +1,8 @@
-//! Rows of a slot's tables in memory: applied but not yet on disk, needed by queued commands, or recently used.
+//! A cache of a slot's table rows: rows that are applied but not yet durable, needed by queued commands, or recently
+//! used.
 //!
-//! Results do not depend on what is resident (decisions A4): a row is kept while anything in flight could
-//! otherwise see an older version of it, and only then by choice.
+//! Results never depend on which rows are cached (decisions A4). A row cannot be evicted while an operation in flight
+//! could otherwise see an older version of it. After that, keeping it is only an optimization.
 
 use crate::limits;
 use crate::map::BTreeMap;
@@ -10,53 +11,59 @@ use bytes::Bytes;
 
 #[derive(Clone, Debug, Default)]
 struct CachedRow {
-    /// `None` = not known; `Some(None)` = known to be absent.
+    /// The row's value. `None` means that it is not loaded, and `Some(None)` that the row does not exist.
     value: Option<Option<Bytes>>,
-    /// Queued commands and reads in flight that need it.
+    /// The number of queued commands, reads and loads in flight that need the row.
     pins: u32,
-    /// Persists in flight that carry it.
+    /// The number of writes of the row that are not durable yet.
     dirty: u32,
 }
 
-/// See the module.
+/// The row cache of one slot. Pinned and dirty rows are never evicted, and idle rows are evicted oldest first.
 #[derive(Clone, Debug)]
 pub struct Overlay {
     rows: BTreeMap<Bytes, CachedRow>,
-    /// Rows that were clean and unpinned when they were added here, oldest first.
+    /// The eviction queue, oldest first. A key may be listed several times, or may have become pinned or dirty again.
     idle: VecDeque<Bytes>,
+    /// The maximum length of `idle`.
     rows_max: usize,
-    /// The planted bug: evicts although a load in flight holds an older version.
+    /// Enables a mutant that evicts a row even though a load in flight will return an older version.
     evicts_pinned: bool,
 }
 
 impl Overlay {
+    /// Creates an empty overlay that keeps at most `rows_max` idle rows.
     #[must_use]
     pub const fn new(rows_max: usize) -> Self {
         Self { rows: BTreeMap::new(), idle: VecDeque::new(), rows_max, evicts_pinned: false }
     }
 
-    /// With the planted bug.
+    /// Creates an overlay with a deliberate bug for mutation tests: it evicts pinned rows.
     #[must_use]
     pub fn new_evicting_pinned(rows_max: usize) -> Self {
         Self { evicts_pinned: true, ..Self::new(rows_max) }
     }
 
-    /// The row, if it is resident: `Some(None)` = known to be absent.
+    /// Returns the cached row. `None` means that it is not cached, and `Some(None)` that the row does not exist.
     #[must_use]
     pub fn peek(&self, key: &Bytes) -> Option<Option<Bytes>> {
         self.rows.get(key).and_then(|r| r.value.clone())
     }
 
-    /// Keeps the row from now on; true when it must be loaded.
+    /// Prevents the row's eviction until the matching [`Self::unpin`]. Returns `true` if the caller must load the row.
     pub fn pin(&mut self, key: &Bytes) -> bool {
         let row = self.rows.entry(key.clone()).or_default();
         row.pins += 1;
         row.value.is_none()
     }
 
-    /// A load answered. A version already resident is newer than any loaded one.
+    /// Caches a loaded row. An already cached value is kept, because it is at least as new as the loaded one.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the row is not pinned.
     pub fn on_loaded(&mut self, key: &Bytes, value: Option<Bytes>) {
-        let row = self.rows.get_mut(key).filter(|row| row.pins > 0).expect("whoever loads a row keeps it");
+        let row = self.rows.get_mut(key).filter(|row| row.pins > 0).expect("a row must stay pinned while it is loaded");
         if self.evicts_pinned && row.dirty == 0 {
             row.value = None;
         }
@@ -65,6 +72,11 @@ impl Overlay {
         }
     }
 
+    /// Releases one pin on the row.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the row is cached but not pinned.
     pub fn unpin(&mut self, key: &Bytes) {
         if let Some(row) = self.rows.get_mut(key) {
             assert!(row.pins > 0, "unpin without pin");
@@ -73,28 +85,35 @@ impl Overlay {
         }
     }
 
-    /// An applied command wrote the row, or took it away; its Persist starts with this turn's batch.
+    /// Records that an applied command wrote the row, or deleted it if `value` is `None`.
+    ///
+    /// The caller adds the write to this turn's batch. The row stays dirty until the matching [`Self::on_persisted`].
     pub fn write(&mut self, key: Bytes, value: Option<Bytes>) {
         let row = self.rows.entry(key).or_default();
         row.value = Some(value);
         row.dirty += 1;
     }
 
-    /// One Persist that carried the row is complete.
+    /// Records that one write of the row is durable.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the row is cached but not dirty.
     pub fn on_persisted(&mut self, key: &Bytes) {
         if let Some(row) = self.rows.get_mut(key) {
-            assert!(row.dirty > 0, "clean without write");
+            assert!(row.dirty > 0, "on_persisted called for a row that is not dirty");
             row.dirty -= 1;
             self.release_if_idle(key);
         }
     }
 
+    /// Queues the row for eviction if it is neither pinned nor dirty. An oversized row is evicted immediately.
     fn release_if_idle(&mut self, key: &Bytes) {
         let Some(row) = self.rows.get_mut(key) else {
             return;
         };
         if self.evicts_pinned && row.dirty == 0 && row.value.is_some() {
-            // The bug: forget the newer row although a load in flight still holds the older one.
+            // Mutant: drop the newer row even though a load in flight will return the older one.
             if row.pins == 0 {
                 self.rows.remove(key);
             } else {
@@ -123,31 +142,36 @@ impl Overlay {
         }
     }
 
-    /// Rows that something under way needs, or writes.
+    /// Returns the number of rows that are pinned or dirty.
     #[must_use]
     pub fn busy_rows(&self) -> usize {
         self.rows.values().filter(|r| r.pins > 0 || r.dirty > 0).count()
     }
 
-    /// There is none.
+    /// Returns `true` if no row is pinned or dirty.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.busy_rows() == 0
     }
 
-    /// Forgets everything. Only when it is quiet.
+    /// Removes all rows.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a row is pinned or dirty.
     pub fn clear(&mut self) {
-        assert!(self.is_idle(), "rows that something needs are forgotten");
+        assert!(self.is_idle(), "overlay cleared while rows are pinned or dirty");
         self.rows.clear();
         self.idle.clear();
     }
 
-    /// Rows resident.
+    /// Returns the number of rows in the overlay, including pinned rows that are not loaded yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
+    /// Returns `true` if the overlay has no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
@@ -171,7 +195,7 @@ mod tests {
         overlay.on_loaded(&KEY, Some(OLD));
         assert_eq!(overlay.peek(&KEY), Some(Some(NEW)));
         overlay.unpin(&KEY);
-        assert_eq!(overlay.peek(&KEY), None, "with size 0 nothing idle stays");
+        assert_eq!(overlay.peek(&KEY), None, "an overlay with capacity 0 must not keep idle rows");
     }
 
     #[test]

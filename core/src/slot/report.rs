@@ -1,4 +1,4 @@
-//! How a slot does, as its leader tells operators.
+//! Builds the status report that a slot's leader provides to operators.
 
 use super::Slots;
 use crate::ctx::Ctx;
@@ -7,7 +7,9 @@ use crate::ids::{NodeId, SlotId};
 pub use wukong_api::status::SlotReport;
 
 impl Slots {
-    /// `None`: the slot is not led here.
+    /// Returns the replication status of `slot`, or `None` if this shard does not lead it.
+    ///
+    /// `moving_to` is the target of the leadership transfer in progress, if any.
     #[must_use]
     pub fn report(&self, ctx: &Ctx, slot: SlotId, moving_to: Option<NodeId>) -> Option<SlotReport> {
         let (epoch, committed) = (self.leader_epoch(slot)?, self.slots.get(&slot.0)?.group.as_ref()?.hw());

@@ -1,5 +1,8 @@
-//! The slots of this shard: each a replication group whose log feeds a state machine with tables in `meta`. Here: commands, reads
-//! and applying; [`super::group`] drives the group.
+//! The slot replicas of one shard. Each slot is a Raft group whose log is applied to tables in the `meta` column
+//! family.
+//!
+//! This file handles proposals, row reads and applying committed entries. The Raft group itself is driven in
+//! `group.rs`.
 
 use super::confirm::Confirmations;
 use super::install::SnapshotRestore;
@@ -28,151 +31,227 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Who is told what a command did, or whether a slot is confirmed.
+/// Identifies the component that receives the outcome of a slot command or of a leadership confirmation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotWaiter {
-    /// Nobody: the command repairs or records something.
+    /// No component needs the outcome, as with repair and bookkeeping commands.
     NoWaiter,
-    /// An API call.
+    /// An API call on this shard, by call number.
     Call(u64),
-    /// An API call of another shard.
+    /// An API call on another shard.
     RemoteCall(Address<u64>),
-    /// A question that was taken, by its number: it reads the slot.
+    /// An accepted leader request that waits for confirmation before it reads the slot, by request number.
     LeaderRequest(u64),
-    /// An event of a message.
-    Event { proposal_id: u64 },
-    /// A read of a channel, for which the slot is confirmed.
-    Read { read_id: u64 },
-    /// A channel that wants its assignment.
-    Channel { index: u32, activation: u64 },
-    /// Whatever this node has of a channel, up to this generation: it was deleted.
-    ChannelDeleted { channel: ChannelKey, generation: u64 },
-    /// Whoever keeps in memory what an entry changed.
-    AppliedChange { slot: SlotId, index: u64, change: AppliedChange },
-    /// What a change of a channel's lists owes to users of this slot: one part of it.
+    /// A message event that is being committed.
+    Event {
+        /// The id that the channel layer assigned to the proposal.
+        proposal_id: u64,
+    },
+    /// A read of a quiesced channel that waits for confirmation.
+    Read {
+        /// The id that the channel layer assigned to the read.
+        read_id: u64,
+    },
+    /// A channel that waits for its assignment.
+    Channel {
+        /// The channel's index in the shard's table of active channels.
+        index: u32,
+        /// Distinguishes this activation from others that use the same index.
+        activation: u64,
+    },
+    /// Notifies this node that a channel was deleted, so that it removes its local data.
+    ChannelDeleted {
+        /// The deleted channel.
+        channel: ChannelKey,
+        /// The highest generation to remove.
+        generation: u64,
+    },
+    /// Notifies the components that keep in-memory state about the rows that an entry changed.
+    AppliedChange {
+        /// The slot that applied the entry.
+        slot: SlotId,
+        /// The log index of the entry.
+        index: u64,
+        /// The change that the entry made.
+        change: AppliedChange,
+    },
+    /// One part of an outbox entry, which updates membership rows in this slot.
     OutboxPart(Address<OutboxPartId>),
-    /// Channels that owe something to receivers, by their number of the command.
-    HookTasks { number: u64 },
-    /// The pushes for a slot up to this ticket.
-    Pushes { slot: SlotId, push_seq: u64 },
-    /// The feeds.
+    /// Channels that wait for their hook tasks to be committed.
+    HookTasks {
+        /// The id that the channel layer assigned to the command.
+        number: u64,
+    },
+    /// Pushes that wait for confirmation of the recipients' slot.
+    Pushes {
+        /// The slot of the recipients.
+        slot: SlotId,
+        /// The sequence number of the last push that the confirmation covers.
+        push_seq: u64,
+    },
+    /// The hook feeds, which wait for their task updates to be committed.
     TaskUpdates,
-    /// The office that proposed a roll.
-    PresenceWatermarks { slot: SlotId, epoch: Epoch },
-    /// A CONNECT, and the number of this attempt.
-    Login { conn: ConnRef, login_id: u64 },
-    /// Rows of a list that came to its end.
-    SweepPurge { slot: SlotId, generation: u64, last: bool },
-    /// Who was on such a list of denied ones.
-    SweepMemberships { slot: SlotId, generation: u64 },
-    /// A channel, here or on another shard, that wants a user's membership row.
-    Membership { reply_to: Address<ChannelRef>, uid: Text },
+    /// The presence state of a slot, which proposed new watermarks.
+    PresenceWatermarks {
+        /// The slot that stores the watermarks.
+        slot: SlotId,
+        /// The leader epoch in which they were proposed.
+        epoch: Epoch,
+    },
+    /// A CONNECT that waits for confirmation of the user's slot.
+    Login {
+        /// The connection that is logging in.
+        conn: ConnRef,
+        /// The id of this login attempt.
+        login_id: u64,
+    },
+    /// The list sweeper, which purges one page of an obsolete list.
+    SweepPurge {
+        /// The slot that stores the list.
+        slot: SlotId,
+        /// The generation of the obsolete list.
+        generation: u64,
+        /// Whether this is the last page of the list.
+        last: bool,
+    },
+    /// The list sweeper, which updates the memberships of the users on one page of an obsolete list.
+    SweepMemberships {
+        /// The slot that stores the list.
+        slot: SlotId,
+        /// The generation of the obsolete list.
+        generation: u64,
+    },
+    /// A channel on any shard that waits for a user's membership row to be committed.
+    Membership {
+        /// The channel to respond to.
+        reply_to: Address<ChannelRef>,
+        /// The user whose row is written.
+        uid: Text,
+    },
 }
 
-/// An entry appended and not applied.
+/// A log entry that is appended but not applied yet.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedEntry {
     pub index: u64,
     command: Command,
+    /// The keys of the rows that the command reads. They stay pinned in the overlay while the entry is queued.
     pub keys: Vec<Bytes>,
-    /// The proposal of this process that made it, and who asked.
+    /// The number of the local proposal that created the entry. Meaningful only if the entry has a waiter.
     pub proposal: u64,
     pub waiter: SlotWaiter,
 }
 
-/// Where a slot is on its way to serving.
+/// The lifecycle phase of a slot replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SlotPhase {
-    /// Its log and what it applied are being read.
+    /// The replica is loading its state and log from disk, or restoring a snapshot.
     Loading,
-    /// Its replica takes part.
+    /// The replica participates in Raft but does not serve requests.
     Running,
-    /// It leads, and has applied everything of older epochs.
+    /// The replica is the leader and has applied all entries of earlier epochs.
     Serving,
-    /// A damaged row or unknown command: this slot serves nothing more, the others go on.
+    /// The replica found a corrupt row or an unknown command and has stopped permanently. Other slots are not affected.
     Stopped,
 }
 
+/// This node's replica of one slot.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub id: SlotId,
-    /// Keys hash to it. The cluster's slot is hidden from the machines that serve keys, whatever slot their mail names.
+    /// Whether keys hash to this slot. It is `false` for the cluster slot, which hides that slot from the user and
+    /// channel state machines even if a shard message specifies its id.
     has_keys: bool,
     pub phase: SlotPhase,
-    /// When it last began to serve.
+    /// The time at which the slot last started serving.
     pub serving_since: Instant,
-    /// The other machines were told that it serves.
+    /// Whether the shard's other state machines were notified that the slot is serving.
     pub announced: bool,
-    /// It is being given to another node.
+    /// Whether SENDs are returned to their owner shards because leadership is being transferred.
     pub redirects_sends: bool,
-    /// The process stops.
+    /// Whether the process is shutting down, in which case the replica does not campaign.
     pub shutting_down: bool,
-    /// None while loading.
+    /// The Raft group, or `None` until its stored state is loaded at boot.
     pub group: Option<Box<RaftGroup>>,
-    /// Whether somebody is known to lead, or nobody ever will: what the start of the shard waits for.
+    /// Whether shard startup no longer waits for this slot, because a leader is known or the slot has stopped.
     pub boot_done: bool,
+    /// The index of the last applied entry.
     pub applied: u64,
+    /// The next channel number to allocate on this replica.
     pub next_channel_no: u64,
     pub(super) overlay: Overlay,
+    /// The entries that wait to be applied, in index order.
     pub(super) queue: VecDeque<QueuedEntry>,
-    /// The command being proposed, until the group takes it.
+    /// The command being proposed and its waiter. They move to `queue` when the Raft group appends the entry.
     pub(super) proposing: Option<(Command, SlotWaiter)>,
+    /// The number of the latest proposal. Proposals are numbered from 1.
     pub(super) proposals: u64,
     pub(super) confirmations: Confirmations,
-    /// Persists in flight that carry applied rows: applied index and the rows' keys.
+    /// The writes of applied rows that are not durable yet, oldest first. Each has the applied index and the written
+    /// keys.
     persists_in_flight: VecDeque<(u64, Vec<Bytes>)>,
+    /// The keys of each row load in flight, by load number.
     loads: BTreeMap<u64, Vec<Bytes>>,
     next_load: u64,
-    /// Reads that the store could not answer, tried again by the timer.
+    /// Failed loads, which are retried at `retry_at`.
     pub(super) read_retries: Vec<ReadRetry>,
     retry_at: Instant,
     timer_at: Instant,
-    /// What the replica asked for in the step under way.
+    /// Snapshot work that the Raft group requested. It runs after the current step.
     pub(super) snapshot_tasks: VecDeque<SnapshotTask>,
-    /// A snapshot being sent.
+    /// The snapshot that is being sent to a follower, if any.
     pub(super) outgoing_snapshot: Option<OutgoingSnapshot>,
-    /// Followers for which a snapshot was begun, and its base, until they have the log from there on.
+    /// The followers for which a snapshot was started, each with the snapshot's base index. An entry is removed when
+    /// the follower's durable log reaches that index.
     pub(super) snapshot_followers: Vec<(Replica, u64)>,
-    /// A snapshot being put in place.
+    /// The restore of a received snapshot, if one is in progress.
     pub(super) restoring: Option<SnapshotRestore>,
-    /// First entry of the page being read at boot.
+    /// The first index of the page of entries that is being loaded.
     pub entries_from: u64,
-    /// Entries were cut since that page was asked for.
+    /// Whether the log was truncated since the load at `entries_from` started.
     pub truncated: bool,
 }
 
-/// A read to repeat.
+/// A failed load to retry.
 #[derive(Clone, Debug)]
 pub(super) enum ReadRetry {
+    /// The persistent Raft state.
     Boot,
+    /// The next page of unapplied entries.
     Entries,
-    /// The page after this key.
+    /// The page of dirty channels after this key, or the first page if `None`.
     Dirty(Option<Bytes>),
+    /// Rows that queued commands read.
     Rows(Vec<Bytes>),
-    /// Rows of a snapshot.
+    /// The next page of staged snapshot rows.
     StagedRows,
 }
 
-/// All slots of one shard.
+/// The slot replicas that one shard hosts.
+///
+/// The public fields are output queues, which the shard drains and dispatches to its other state machines.
 #[derive(Clone, Debug)]
 pub struct Slots {
     pub(super) slots: BTreeMap<u16, Slot>,
-    /// Commands applied since the last drain.
+    /// The outcomes of commands and confirmations since the last drain, each with its waiter.
     pub outcomes: VecDeque<(SlotWaiter, Outcome)>,
-    /// Slots that ceased to be led here since the last drain, and that began to be.
+    /// The slots whose leadership this shard lost since the last drain.
     pub leadership_lost: Vec<SlotId>,
+    /// The slots that this shard started serving as leader since the last drain.
     pub leadership_won: Vec<SlotId>,
-    /// Slots whose rows were replaced by a snapshot's.
+    /// The slots whose rows were replaced by a snapshot since the last drain.
     pub restored: Vec<SlotId>,
-    /// Followers that have restored a snapshot of a slot that is led here. Meanwhile they took nothing of its channels.
+    /// The followers that finished restoring a snapshot of a slot that this shard leads. They did not replicate the
+    /// slot's channels during the restore.
     pub restored_followers: Vec<Replica>,
+    /// The number of slots that shard startup still waits for.
     pub(super) booting_count: usize,
-    /// Some slot has a round of confirmation to begin.
+    /// Whether any slot needs to start a confirmation round.
     pub(super) confirm_round_due: bool,
 }
 
 impl Slots {
-    /// Starts hydrating every slot that this shard owns.
+    /// Creates all slots that this shard hosts, and starts to load their state from disk.
     pub fn boot(ctx: &mut Ctx) -> Self {
         let rows_max = ctx.config.overlay_rows_max;
         let mut slots = BTreeMap::new();
@@ -229,13 +308,13 @@ impl Slots {
         }
     }
 
-    /// Every slot of keys has a leader, or has been stopped.
+    /// Returns `true` once every slot except the cluster slot has found a leader or has stopped.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
         self.booting_count == 0
     }
 
-    /// What the slots have under way.
+    /// Returns labeled counts of the work in flight, summed over all slots. All counts are 0 when the shard is idle.
     pub fn in_flight(&self) -> [(&'static str, usize); 5] {
         let sum = |f: fn(&Slot) -> usize| self.slots.values().map(f).sum::<usize>();
         [
@@ -248,28 +327,30 @@ impl Slots {
     }
 
     fn slot(&mut self, id: SlotId) -> &mut Slot {
-        self.slots.get_mut(&id.0).expect("a slot of this shard")
+        self.slots.get_mut(&id.0).expect("the slot must be hosted by this shard")
     }
 
-    /// Whether the slot takes commands and serves reads.
+    /// Returns `true` if this shard leads the slot and is ready to serve commands and reads. Always `false` for the
+    /// cluster slot.
     #[must_use]
     pub fn leads(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|s| s.phase == SlotPhase::Serving && s.has_keys)
     }
 
-    /// The epoch in which it does.
+    /// Returns the slot's current epoch if [`Self::leads`] is `true`, and `None` otherwise.
     #[must_use]
     pub fn leader_epoch(&self, id: SlotId) -> Option<Epoch> {
         self.slots.get(&id.0).filter(|s| s.phase == SlotPhase::Serving && s.has_keys)?.group.as_ref().map(|g| g.epoch())
     }
 
-    /// Who leads the slot, as far as is known here.
+    /// Returns the slot's leader as known to the local replica, or `None` if it is unknown.
     #[must_use]
     pub fn leader(&self, id: SlotId) -> Option<Replica> {
         self.slots.get(&id.0)?.group.as_ref()?.leader()
     }
 
-    /// Whether the slot is led here, and that member was not heard since long: its process is not gone, and does nothing.
+    /// Returns `true` if this shard leads the slot and has received nothing from `member` for
+    /// `limits::UNRESPONSIVE_TIMEOUT`. This detects a process that is stalled but still connected.
     #[must_use]
     pub fn is_unresponsive(&self, ctx: &Ctx, id: SlotId, member: Replica) -> bool {
         let Some(slot) = self.slots.get(&id.0).filter(|s| s.phase == SlotPhase::Serving && member != ctx.replica())
@@ -281,7 +362,7 @@ impl Slots {
             >= limits::UNRESPONSIVE_TIMEOUT
     }
 
-    /// Whether it is a slot of this shard.
+    /// Returns `true` if this shard has a replica of the slot.
     #[must_use]
     pub fn hosts(&self, id: SlotId) -> bool {
         self.slots.contains_key(&id.0)
@@ -291,13 +372,17 @@ impl Slots {
         self.slots.get(&id.0).is_some_and(|s| s.phase == SlotPhase::Stopped)
     }
 
-    /// Its log and counters are read.
+    /// Returns `true` if this shard hosts the slot and is not loading or restoring its state.
     #[must_use]
     pub fn is_loaded(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|s| s.phase != SlotPhase::Loading)
     }
 
-    /// Appends a command; `waiter` learns its outcome once it is committed and applied. False: the slot does not take it.
+    /// Proposes a command. `waiter` receives the outcome in [`Self::outcomes`], normally after the command is committed
+    /// and applied.
+    ///
+    /// Returns `false` if the slot is not serving or its Raft group rejects the proposal. `waiter` is then not
+    /// notified.
     pub fn propose(&mut self, ctx: &mut Ctx, id: SlotId, command: Command, waiter: SlotWaiter) -> bool {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == SlotPhase::Serving) else { return false };
@@ -307,18 +392,29 @@ impl Slots {
         accepted
     }
 
-    /// A row of `meta` as applied, if it is resident: `Some(None)` = there is none.
+    /// Returns the applied value of a `meta` row from the overlay. `None` means that it is not cached, and `Some(None)`
+    /// that the row does not exist.
     #[must_use]
     pub fn cached_row(&self, id: SlotId, key: &Bytes) -> Option<Option<Bytes>> {
         self.slots.get(&id.0)?.overlay.peek(key)
     }
 
-    /// Keeps a row of `meta` resident for a read; true when the caller must load it and report by [`Self::finish_read`].
+    /// Pins a `meta` row in the overlay until [`Self::finish_read`]. Returns `true` if the caller must load the row.
+    ///
+    /// # Panics
+    ///
+    /// Panics if this shard does not host the slot.
     pub fn start_read(&mut self, id: SlotId, key: &Bytes) -> bool {
         self.slot(id).overlay.pin(key)
     }
 
-    /// Ends a read begun before; `loaded` is what the load found, if there was one. Returns the row as applied.
+    /// Ends a read that [`Self::start_read`] started, and returns the applied value of the row.
+    ///
+    /// `loaded` is the result of the caller's load, or `None` if there is no such result.
+    ///
+    /// # Panics
+    ///
+    /// Panics if this shard does not host the slot.
     pub fn finish_read(&mut self, id: SlotId, key: &Bytes, loaded: Option<Option<Bytes>>) -> Option<Bytes> {
         let overlay = &mut self.slot(id).overlay;
         if let Some(value) = loaded {
@@ -329,7 +425,11 @@ impl Slots {
         value
     }
 
-    /// Takes a new channel number of the slot; the caller writes [`Self::channel_no_row`] with the channel's first row.
+    /// Allocates a channel number in the slot, and adds the updated counter to this turn's write batch.
+    ///
+    /// # Panics
+    ///
+    /// Panics if this shard does not host the slot.
     pub fn allocate_channel_no(&mut self, ctx: &mut Ctx, id: SlotId) -> u64 {
         let slot = self.slot(id);
         let channel_no = slot.next_channel_no;
@@ -339,12 +439,12 @@ impl Slots {
         channel_no
     }
 
-    /// A message of another replica of a slot.
+    /// Handles a Raft message from another replica of the slot.
     pub fn on_peer_message(&mut self, ctx: &mut Ctx, id: SlotId, envelope: Envelope) {
         self.step(ctx, id.0, Input::Message(envelope));
     }
 
-    /// A process is reachable again.
+    /// Notifies the Raft groups of all slots that the link to `peer` is up.
     pub fn on_peer_up(&mut self, ctx: &mut Ctx, peer: PeerProcess) {
         let replica = Replica { node: peer.node, store: peer.store };
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
@@ -352,19 +452,19 @@ impl Slots {
         }
     }
 
-    /// A link that was full is not any more: leaders give their followers what they lack.
+    /// Ticks all Raft groups after a full link has capacity again, so that leaders resume replication.
     pub fn resume(&mut self, ctx: &mut Ctx) {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             self.step(ctx, id, Input::Tick);
         }
     }
 
-    /// A write of the slot's group is durable.
+    /// Notifies the slot's Raft group that the write identified by `token` is durable.
     pub fn on_group_persisted(&mut self, ctx: &mut Ctx, id: u16, token: WriteToken) {
         self.step(ctx, id, Input::Persisted(token));
     }
 
-    /// One input of a slot's replica, and what follows from it.
+    /// Passes an input to a slot's Raft group, and then runs [`Self::after_step`].
     pub(super) fn step(&mut self, ctx: &mut Ctx, id: u16, input: Input) {
         let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
@@ -373,7 +473,7 @@ impl Slots {
         }
     }
 
-    /// Whether the slot began or ceased to serve.
+    /// Runs the follow-up work of a step: snapshot tasks, leadership changes, confirmation rounds and boot progress.
     pub(super) fn after_step(&mut self, ctx: &mut Ctx, id: u16) {
         self.run_snapshot_tasks(ctx, id);
         let Some(slot) = self.slots.get_mut(&id) else { return };
@@ -386,7 +486,8 @@ impl Slots {
                 self.leadership_won.push(slot.id);
                 slot.announced = true;
             }
-            // Also one that has stopped, unless there is nobody else to serve it.
+            // A stopped slot also counts as lost leadership, except on a standalone node, where no other replica can
+            // take over.
             transition
                 if slot.announced
                     && slot.phase != SlotPhase::Serving
@@ -405,7 +506,7 @@ impl Slots {
         self.fail_queue_if_stopped(ctx, SlotId(id));
     }
 
-    /// Entries that a follower lacks were read.
+    /// Handles the log entries that were loaded for a lagging follower. `None` means that the load failed.
     pub fn on_log_read(&mut self, ctx: &mut Ctx, id: u16, request: u64, results: Option<Vec<QueryResult>>) {
         let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
@@ -414,7 +515,7 @@ impl Slots {
         }
     }
 
-    /// Rows that the slot applied are durable.
+    /// Handles the completion of the slot's oldest write of applied rows, and compacts the log if it has grown enough.
     pub fn on_applied_persisted(&mut self, ctx: &mut Ctx, id: u16) {
         let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
@@ -423,7 +524,8 @@ impl Slots {
         }
     }
 
-    /// Rows that queued commands read have arrived.
+    /// Caches the rows that were loaded for queued commands, and applies the entries that are now ready. A transient
+    /// read error is retried, and corruption stops the slot.
     pub fn on_rows(&mut self, ctx: &mut Ctx, id: u16, load: u64, results: Option<Vec<QueryResult>>) {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id) else {
@@ -438,9 +540,9 @@ impl Slots {
                 None | Some(Err(StoreFault::Io | StoreFault::Full | StoreFault::ResourceLimit)) => {
                     retry_keys.push(key.clone())
                 }
-                // A snapshot takes the place of the row, and of the entry that read it.
+                // The corruption is harmless: the snapshot replaces both the row and the entry that needed it.
                 Some(_) if slot.restoring.is_some() => {}
-                // An entry that cannot be applied blocks all later ones: the slot stops, the others go on.
+                // An entry that cannot be applied blocks all later entries, so this slot stops. Other slots continue.
                 Some(_) => slot.phase = SlotPhase::Stopped,
             }
             slot.overlay.unpin(&key);
@@ -452,7 +554,11 @@ impl Slots {
         self.after_step(ctx, id);
     }
 
-    /// The group's deadline, or reads that failed and are tried again.
+    /// Retries failed loads and ticks the slot's Raft group, if either is due.
+    ///
+    /// # Panics
+    ///
+    /// Panics if this shard does not host the slot.
     pub fn on_timer(&mut self, ctx: &mut Ctx, id: u16) {
         let slot = self.slot(SlotId(id));
         slot.timer_at = Instant::NEVER;
@@ -462,7 +568,7 @@ impl Slots {
             for retry in core::mem::take(&mut slot.read_retries) {
                 match retry {
                     ReadRetry::Boot => slot.start_boot(ctx),
-                    // The log may have been cut or replaced since: where to go on is decided anew.
+                    // The log may have been truncated or replaced in the meantime, so compute the next index again.
                     ReadRetry::Entries => {
                         should_continue = slot.phase == SlotPhase::Loading && slot.restoring.is_none()
                     }
@@ -481,6 +587,7 @@ impl Slots {
         self.slot(SlotId(id)).arm(ctx);
     }
 
+    /// Fails the queued commands of a stopped slot with [`Outcome::Corrupt`].
     pub(super) fn fail_queue_if_stopped(&mut self, ctx: &mut Ctx, id: SlotId) {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id.0) else { return };
@@ -490,16 +597,16 @@ impl Slots {
                     outcomes.push_back((entry.waiter, Outcome::Corrupt));
                 }
             }
-            ctx.observe(Observation::SlotStopped { slot: id, reason: "a stored row is damaged or of an unknown kind" });
+            ctx.observe(Observation::SlotStopped { slot: id, reason: "a stored row is corrupt or of an unknown kind" });
         }
     }
 }
 
 impl Slot {
-    /// Queues an entry of the log for applying, and loads what it reads.
+    /// Queues a log entry to be applied. Pins the rows that its command reads, and loads those that are not cached.
     pub(super) fn enqueue(&mut self, ctx: &mut Ctx, index: u64, command: Command, waiter: SlotWaiter) {
         let keys = command.read_keys(self.id);
-        assert!(keys.len() <= limits::READ_SET_MAX, "a command's read set is bounded");
+        assert!(keys.len() <= limits::READ_SET_MAX, "a command reads more than READ_SET_MAX rows");
         let missing: Vec<Bytes> = keys.iter().filter(|k| self.overlay.pin(k)).cloned().collect();
         if !missing.is_empty() {
             self.load_rows(ctx, missing);
@@ -507,7 +614,7 @@ impl Slot {
         self.queue.push_back(QueuedEntry { index, command, keys, proposal: self.proposals, waiter });
     }
 
-    /// Entries above `index` were cut: they are not applied.
+    /// Removes the queued entries above `index` after a log truncation. Their waiters receive [`Outcome::Unknown`].
     pub(super) fn truncate_queue(&mut self, index: u64, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
         self.truncated = true;
         while let Some(entry) = self.queue.pop_back_if(|entry| entry.index > index) {
@@ -523,27 +630,28 @@ impl Slot {
     fn load_rows(&mut self, ctx: &mut Ctx, keys: Vec<Bytes>) {
         let load = self.next_load;
         self.next_load += 1;
-        // Until it answers: another load may serve whoever waits for this one, and a newer row must not leave before an older one
-        // arrives.
+        // The load holds its own pins. Another load may unblock the waiting entry first, and the newer row that this
+        // entry writes must not be evicted before this load returns the older one.
         keys.iter().for_each(|key| _ = self.overlay.pin(key));
         let get = |key: &Bytes| Query::Get { family: Family::Meta, key: key.clone() };
         ctx.load(LoadWaiter::SlotRows(self.id.0, load), keys.iter().map(get));
         self.loads.insert(load, keys);
     }
 
-    /// Nothing under way knows rows of the state machine.
+    /// Returns `true` if no load, write or pin refers to the rows of the slot's tables.
     pub(super) fn is_idle(&self) -> bool {
         self.loads.is_empty() && self.persists_in_flight.is_empty() && self.overlay.is_idle()
     }
 
-    /// The store could not read: tried again in a while, because a disk may recover.
+    /// Schedules a retry of a failed load, because the disk error may be temporary.
     pub(super) fn schedule_retry(&mut self, ctx: &mut Ctx, retry: ReadRetry) {
         self.read_retries.push(retry);
         self.retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
         self.arm(ctx);
     }
 
-    /// One timer for both: it may fire early, never late.
+    /// Arms the slot's single timer for the Raft deadline or the next load retry, whichever is earlier. The timer may
+    /// fire early, but never late.
     pub(super) fn arm(&mut self, ctx: &mut Ctx) {
         let at = self.deadline().min(self.retry_at);
         if at < self.timer_at || self.timer_at <= ctx.now.mono {
@@ -551,7 +659,7 @@ impl Slot {
         }
     }
 
-    /// Applies committed entries whose rows are resident, in index order.
+    /// Applies committed entries in index order, and stops at the first entry whose rows are not loaded yet.
     pub(super) fn apply(&mut self, ctx: &mut Ctx, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
         let hw = self.group.as_ref().map_or(0, |g| g.hw());
         let mut written = Vec::new();
@@ -570,10 +678,11 @@ impl Slot {
                 self.phase = SlotPhase::Stopped;
                 break;
             }
-            let entry = self.queue.pop_front().expect("just looked at");
+            let entry = self.queue.pop_front().expect("the queue has a front entry");
             for (key, value) in puts {
                 if let Some(outgoing) = self.outgoing_snapshot.as_mut() {
-                    // What it did not read, is keyed by its own index: there was no such row.
+                    // A row that the command writes without reading it is keyed by the entry's index, so it did not
+                    // exist before.
                     let read_index = entry.keys.iter().position(|k| *k == key);
                     outgoing.save_preimage(&key, read_index.and_then(|at| rows[at].as_ref()));
                 }
@@ -591,7 +700,8 @@ impl Slot {
             if let Some((channel, generation)) = entry.command.deleted_channel(&outcome) {
                 outcomes.push_back((SlotWaiter::ChannelDeleted { channel, generation }, Outcome::Done));
             }
-            // Before whoever asked: what they are told governs what comes after.
+            // Report the change before the proposer's outcome, so that it is in effect for everything that follows the
+            // response.
             if let Some(change) = applied_change {
                 outcomes.push_back((
                     SlotWaiter::AppliedChange { slot: self.id, index: entry.index, change },
@@ -611,12 +721,13 @@ impl Slot {
     }
 
     fn on_applied_persisted(&mut self, ctx: &mut Ctx, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
-        let (applied, written) = self.persists_in_flight.pop_front().expect("a completion without applied rows");
+        let (applied, written) = self.persists_in_flight.pop_front().expect("a write of applied rows completed, but none was in flight");
         for key in &written {
             self.overlay.on_persisted(key);
         }
         self.outgoing_snapshot.take_if(|outgoing| outgoing.is_abandoned(ctx.now.mono));
-        // Entries far behind what is applied and durable go, in coarse steps; not those that whoever takes a snapshot needs next.
+        // Compact the log in large steps, keeping `suffix` entries below the durable applied index. Do not compact
+        // during a snapshot transfer, because the follower needs the entries after the snapshot's base.
         let base = self.group.as_ref().map_or(0, |g| g.log().base.index);
         let (suffix, keep) = (ctx.config.slot_log_suffix, ctx.config.slot_log_max);
         if let Some(upto) = applied.checked_sub(suffix)

@@ -1,5 +1,8 @@
-//! A snapshot of a slot on its way to a follower whose place in the log is gone (cluster-and-raft 4.15): the rows of `meta` as they
-//! were at its base. They are read in pages while the slot goes on; what it overwrites meanwhile is remembered here, and put back.
+//! Sends a slot snapshot to a follower that needs entries that were already compacted (cluster-and-raft 4.15).
+//!
+//! A snapshot consists of the slot's `meta` rows as of its base index. The rows are read page by page while the slot
+//! keeps applying entries. When an entry overwrites a row that may still be sent, the old value is saved as a preimage
+//! and sent instead.
 
 use super::group::WaiterOutcomes;
 use super::slots::{Slot, Slots};
@@ -20,50 +23,60 @@ use bytes::Bytes;
 
 const CHUNK_FORMAT: u8 = 1;
 
-/// What a slot's replica asks of its owner about snapshots; answered once its step is over.
+/// Snapshot work that is queued during a step of the Raft group and runs after that step.
 #[derive(Clone, Debug)]
 pub(super) enum SnapshotTask {
-    /// A follower needs one.
+    /// Start a snapshot for this follower.
     Start(Replica),
-    /// It asks for a chunk of one.
+    /// Read the chunk at byte `offset` of snapshot `id` for the follower `to`.
     ReadChunk { to: Replica, id: u64, offset: u64 },
-    /// A chunk that came in is damaged, or there is nothing of it to write.
+    /// Report the result of a received chunk that needed no write. `outcome` is `Err` if the chunk is corrupt, and
+    /// `Ok(false)` if it is empty.
     ChunkHandled { id: u64, outcome: Result<bool, ()> },
 }
 
-/// Where a chunk begins.
+/// The start of a chunk.
 #[derive(Clone, Debug)]
 struct ChunkStart {
+    /// The byte offset in the snapshot.
     offset: u64,
+    /// The lowest row key that the chunk can contain.
     key: Bytes,
 }
 
-/// See the module. One follower at a time: what it has received need not be remembered any more.
+/// A snapshot that is being sent.
+///
+/// It serves a single follower, so preimages can be dropped as soon as that follower has received their rows.
 #[derive(Clone, Debug)]
 pub(super) struct OutgoingSnapshot {
     snapshot: Arc<Snapshot>,
     to: Replica,
-    /// The chunk that was asked for last, and the one after it, as soon as that is known.
+    /// The start of the most recently requested chunk.
     chunk: ChunkStart,
+    /// The start of the following chunk, or `None` until the current chunk is built.
     next: Option<ChunkStart>,
-    /// Rows that may still be sent and were overwritten, as they were at the base. None: absent.
+    /// The values at the snapshot's base of rows that were overwritten and may still be sent. `None` means that the row
+    /// did not exist.
     preimages: BTreeMap<Bytes, Option<Bytes>>,
+    /// The total size in bytes of the keys and values in `preimages`.
     preimage_bytes: usize,
-    /// Given up if nobody asks for a chunk until then.
+    /// The time at which the snapshot is abandoned unless another chunk is requested.
     idle_deadline: Instant,
 }
 
-/// What an offset means.
+/// The position of a requested offset relative to the current chunk.
 enum SeekResult {
-    /// A chunk that can be read.
+    /// The offset is the start of the current chunk, which can be read.
     Current,
-    /// Its follower has it.
+    /// The follower has already received this chunk, so the request is outdated.
     Past,
+    /// This snapshot cannot serve the offset, so a new snapshot is needed.
     Unknown,
 }
 
 impl OutgoingSnapshot {
-    /// A command of a later index writes the row, which was `old`.
+    /// Saves `old` as the row's value at the snapshot's base. Does nothing if the follower already has the row or a
+    /// preimage exists.
     pub(super) fn save_preimage(&mut self, key: &Bytes, old: Option<&Bytes>) {
         if *key >= self.chunk.key && !self.preimages.contains_key(key) {
             self.preimage_bytes += key.len() + old.map_or(0, Bytes::len);
@@ -71,10 +84,13 @@ impl OutgoingSnapshot {
         }
     }
 
+    /// Returns `true` if the follower has stopped requesting chunks or the preimages exceed their memory limit.
     pub(super) fn is_abandoned(&self, now: Instant) -> bool {
         self.idle_deadline <= now || self.preimage_bytes > limits::SNAPSHOT_PREIMAGE_BYTES_MAX
     }
 
+    /// Classifies a requested offset. If it is the start of the next chunk, advances to that chunk and drops the
+    /// preimages before it.
     fn seek(&mut self, offset: u64) -> SeekResult {
         if let Some(next) = self.next.take_if(|n| n.offset == offset) {
             self.preimages = self.preimages.split_off(&next.key);
@@ -89,8 +105,11 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// The chunk, of a page of today's rows that reaches to `end`, and whether it reaches as far. Rows that were deleted since the base
-    /// take no room in a page, so with them it may be many chunks.
+    /// Encodes the current chunk from `page`, which holds the current rows up to the key `end`, with the preimages
+    /// applied.
+    ///
+    /// Returns the chunk and whether it reaches `end`. Rows that were deleted after the base are not in `page`, so
+    /// adding them back can require several chunks.
     fn build_chunk(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
         let mut rows: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
         let mut reverted = 0;
@@ -123,7 +142,8 @@ fn chunk_rows_max(ctx: &Ctx) -> u32 {
     limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot)
 }
 
-/// `u8 format | (u32 length | key | u32 length | row)* | u32 crc32`; keys without the slot.
+/// Encodes rows as `u8 format | (u32 length | key | u32 length | row)* | u32 crc32`. Keys are written without their
+/// 2-byte slot prefix.
 fn encode_chunk(rows: &BTreeMap<Bytes, Bytes>) -> Bytes {
     let capacity: usize = rows.iter().map(|(k, v)| 8 + k.len() + v.len()).sum();
     let mut out = Vec::with_capacity(capacity + 5);
@@ -136,7 +156,7 @@ fn encode_chunk(rows: &BTreeMap<Bytes, Bytes>) -> Bytes {
     Bytes::from(out)
 }
 
-/// Keys, without the slot, and rows of a chunk.
+/// Decodes a chunk into pairs of key and row. The keys have no slot prefix.
 pub(super) fn decode_chunk(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, CorruptRow> {
     let mut rest = RowReader::open(chunk, CHUNK_FORMAT)?.rest();
     let mut next_field = || {
@@ -159,7 +179,7 @@ pub(super) fn decode_chunk(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Corrupt
 }
 
 impl Slots {
-    /// What the replica of a slot asked for in the steps before.
+    /// Runs the snapshot tasks that earlier steps of the slot's Raft group queued.
     pub(super) fn run_snapshot_tasks(&mut self, ctx: &mut Ctx, id: u16) {
         while let Some(task) = self.slots.get_mut(&id).and_then(|s| s.snapshot_tasks.pop_front()) {
             let now = ctx.now.mono;
@@ -168,12 +188,13 @@ impl Slots {
             };
             let at_limit = self.slots.values().filter(is_sending).count() >= limits::SNAPSHOTS_OUT_MAX;
             let Self { slots, outcomes, .. } = self;
-            let slot = slots.get_mut(&id).expect("it asked");
+            let slot = slots.get_mut(&id).expect("the slot exists because it queued this task");
             slot.run_snapshot_task(ctx, outcomes, &task, at_limit);
         }
     }
 
-    /// A page of the snapshot that a slot sends.
+    /// Builds the chunk at byte `offset` of an outgoing snapshot from a loaded page of rows, and passes it to the Raft
+    /// group. Ignores failed and outdated loads.
     pub fn on_snapshot_page(
         &mut self,
         ctx: &mut Ctx,
@@ -191,6 +212,7 @@ impl Slots {
 }
 
 impl Slot {
+    /// Runs one snapshot task. `at_limit` is `true` if other slots are already sending the maximum number of snapshots.
     fn run_snapshot_task(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, task: &SnapshotTask, at_limit: bool) {
         let active = self.outgoing_snapshot.as_mut().filter(|sending| !sending.is_abandoned(ctx.now.mono));
         match *task {
@@ -203,14 +225,15 @@ impl Slot {
                 let seek_result = match active {
                     Some(sending) if sending.to != to => return,
                     Some(sending) if sending.snapshot.id == id => sending.seek(offset),
-                    // It is told of the one that is open. Were another begun, two requests under way would outdate each other for ever.
+                    // Point the follower to the open snapshot. If a new one were started, two requests in flight could
+                    // invalidate each other's snapshot indefinitely.
                     Some(_) => return self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None }),
                     None => SeekResult::Unknown,
                 };
                 match seek_result {
                     SeekResult::Current => self.read_chunk(ctx),
                     SeekResult::Past => {}
-                    // Told of another one, it begins that.
+                    // The follower restarts the transfer when it learns of the new snapshot.
                     SeekResult::Unknown if !at_limit => {
                         self.start_snapshot(ctx, outcomes, to);
                         self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None });
@@ -224,7 +247,7 @@ impl Slot {
         }
     }
 
-    /// A snapshot of what is applied now.
+    /// Starts a snapshot at the current applied index, if this replica is the leader.
     fn start_snapshot(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, to: Replica) {
         let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
@@ -246,7 +269,10 @@ impl Slot {
         self.step(ctx, outcomes, Input::SnapshotTaken { snapshot, keep: u64::MAX });
     }
 
-    /// A follower fetches again only when the rows of its snapshot are in place.
+    /// Moves the followers that have finished restoring their snapshot to `restored`.
+    ///
+    /// A follower fetches entries again only after its restore, so a durable position at or above the base proves
+    /// completion.
     pub(super) fn collect_restored(&mut self, restored: &mut Vec<Replica>) {
         let Some(group) = self.group.as_ref().filter(|_| !self.snapshot_followers.is_empty()) else { return };
         let has_restored =
@@ -278,7 +304,7 @@ impl Slot {
     ) {
         let is_current = |sending: &&mut OutgoingSnapshot| sending.snapshot.id == id && sending.chunk.offset == offset;
         let Some(sending) = self.outgoing_snapshot.as_mut().filter(is_current) else { return };
-        // One that cannot be read is asked for again.
+        // If the load failed, the follower requests the chunk again.
         let Ok((rows, more)) = QueryResult::page(results) else { return };
         let last = rows.last().map(|(k, _)| k.clone()).filter(|_| more);
         let end = last.map_or_else(|| keys::applied_rows_range(self.id).1, |k| keys::after(&k));
@@ -304,7 +330,7 @@ mod tests {
     #[test]
     fn chunk_round_trips_and_detects_corruption() {
         let chunk = encode_chunk(&rows(&[("s1alpha", "one"), ("s1beta", "")]));
-        let decoded = decode_chunk(&chunk).expect("whole");
+        let decoded = decode_chunk(&chunk).expect("the chunk is valid");
         assert_eq!(decoded, [("alpha".into(), "one".into()), ("beta".into(), "".into())]);
         assert_eq!(decode_chunk(&encode_chunk(&rows(&[]))), Ok(Vec::new()));
         for at in 0..chunk.len() {
@@ -313,7 +339,7 @@ mod tests {
             assert_eq!(decode_chunk(&Bytes::from(corrupted)), Err(CorruptRow), "byte {at}");
         }
         for end in 0..chunk.len() {
-            assert_eq!(decode_chunk(&chunk.slice(..end)), Err(CorruptRow), "cut at {end}");
+            assert_eq!(decode_chunk(&chunk.slice(..end)), Err(CorruptRow), "truncated at {end}");
         }
     }
 
@@ -349,7 +375,7 @@ mod tests {
                     chunk.len() < limits::LINK_ITEM_MAX && reached_end == (remaining == 0),
                     "{row_bytes}: {remaining} left"
                 );
-                received.extend(decode_chunk(&chunk).expect("whole").iter().map(|(key, _)| key[0]));
+                received.extend(decode_chunk(&chunk).expect("the chunk is valid").iter().map(|(key, _)| key[0]));
                 offset += chunk.len() as u64;
             }
             assert!(received.into_iter().eq(0..40));
@@ -365,13 +391,13 @@ mod tests {
         sending.save_preimage(&key("s1x"), Some(&key("later")));
         let page = [("s1a", "same"), ("s1b", "newest"), ("s1c", "made since")];
         let (chunk, _) = sending.build_chunk(rows(&page).into_iter().collect(), &key("s1d"), 3);
-        assert_eq!(decode_chunk(&chunk).expect("whole"), [(key("a"), key("same")), (key("b"), key("old"))]);
+        assert_eq!(decode_chunk(&chunk).expect("the chunk is valid"), [(key("a"), key("same")), (key("b"), key("old"))]);
         let next = chunk.len() as u64;
         assert!(
             matches!(sending.seek(0), SeekResult::Current) && matches!(sending.seek(next + 1), SeekResult::Unknown)
         );
         assert!(matches!(sending.seek(next), SeekResult::Current), "the next chunk");
-        assert_eq!(sending.preimages.len(), 1, "what was received is forgotten");
+        assert_eq!(sending.preimages.len(), 1, "preimages of received rows must be dropped");
         assert!(matches!(sending.seek(1), SeekResult::Past) && matches!(sending.seek(0), SeekResult::Unknown));
     }
 }

@@ -1,7 +1,9 @@
-//! Rows of lists that another list took the place of: they belong to nobody, and go page by page (docs/guide/messenger.md, "Lists").
+//! Purges the rows of obsolete lists page by page (docs/guide/messenger.md). A list becomes obsolete when a new
+//! generation replaces it.
 //!
-//! Who was on a deny list may be denied no more, who was a member may have left, and nobody else knows who that was: before such a page
-//! goes, their conversations begin again, or end. A crash in between repeats it.
+//! These rows are the only record of the users who were on the old list. Before a page is purged, the sweeper therefore
+//! updates the memberships of its users: those who are no longer denied get their conversation back, and former members
+//! lose theirs. After a crash, the page is processed again.
 
 use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -19,13 +21,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// A list that has to go.
+/// The purge of one obsolete list.
 #[derive(Clone, Debug)]
 struct SweepJob {
     slot: SlotId,
     generation: u64,
     obsolete: ObsoleteList,
-    /// Rows up to this uid are gone: to read past them again would cost more with every page.
+    /// The last purged uid, or empty at the start. The next page starts after it, because scanning over the deleted
+    /// rows would get slower with every page.
     after: Text,
 }
 
@@ -34,7 +37,7 @@ impl SweepJob {
         Self { slot, generation, obsolete, after: Text::EMPTY }
     }
 
-    /// Whether conversations began or ended with this list.
+    /// Returns `true` if being on this list affected a user's membership row.
     fn had_conversations(&self) -> bool {
         self.obsolete.list != ListKind::Allowed
             && !matches!(self.obsolete.channel.kind, channel_type::PERSON | channel_type::LIVE)
@@ -70,29 +73,30 @@ fn page_query(ctx: &Ctx, from: Bytes, to: Bytes) -> Query {
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
-/// See the module.
+/// Purges the obsolete lists of the slots that this shard leads.
 #[derive(Clone, Debug, Default)]
 pub struct ListSweeper {
     reclaimer: Reclaimer<SweepJob>,
-    /// Slots of which not everything that died was read: from which generation on.
+    /// The slots whose obsolete lists are not all loaded, each with the generation at which loading resumes.
     unread: BTreeMap<SlotId, u64>,
-    /// The conversations of those on the page under way have begun again or ended, or will.
+    /// Whether the membership updates for the current page are committed to the outbox, so that the page can be purged.
     memberships_updated: bool,
 }
 
 impl ListSweeper {
-    /// Lists that are not gone yet.
+    /// Returns the number of obsolete lists that are queued or being purged.
     #[must_use]
     pub fn len(&self) -> usize {
         self.reclaimer.len()
     }
 
+    /// Returns `true` if no obsolete list is queued or being purged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.reclaimer.is_empty()
     }
 
-    /// A command put an end to a list.
+    /// Queues a list that an applied command made obsolete. Does nothing if this shard does not lead `slot`.
     pub fn add(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, generation: u64, obsolete: ObsoleteList) {
         self.add_if_leader(ctx, slots, SweepJob::new((slot, generation), obsolete));
     }
@@ -103,12 +107,12 @@ impl ListSweeper {
         }
     }
 
-    /// The slot is led here now: what died before is read.
+    /// Starts to load the obsolete lists of a slot that this shard now leads.
     pub fn on_leadership_won(ctx: &mut Ctx, slot: SlotId) {
         SweepJob::read_list(ctx, slot, 0);
     }
 
-    /// What died was read; `None` = the store could not.
+    /// Queues a loaded page of obsolete lists. `None` means that the load failed, in which case the timer retries it.
     pub fn on_obsolete_lists(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
         let (jobs, next) = reclaim::parse_list_page(slot, results).unwrap_or((Vec::new(), Some(0)));
         if let Some(from) = next {
@@ -120,14 +124,16 @@ impl ListSweeper {
         }
     }
 
-    /// The slot is led here no more.
+    /// Drops the jobs of a slot that this shard no longer leads.
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.unread.remove(&slot);
         self.memberships_updated = false;
         self.reclaimer.remove_slot_jobs(slot);
     }
 
-    /// A page of rows that go was read; `None` = the store could not.
+    /// Handles a loaded page of an obsolete list's rows. `None` means that the load failed.
+    ///
+    /// Proposes the membership updates for the page if they are still needed, and otherwise proposes its purge.
     pub fn on_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -155,7 +161,8 @@ impl ListSweeper {
                 SlotWaiter::SweepPurge { slot, generation, last },
             )
         } else {
-            // Of a damaged record its slot stops; nobody is let in by it.
+            // Using the default for a corrupt record is safe: applying the edit stops the slot, so no user gains
+            // access.
             let record = extra_results.into_iter().next().and_then(|result| result.into_row().ok()).flatten();
             let record = record.and_then(|r| ChannelRecord::decode(&r).ok()).unwrap_or_default();
             (
@@ -164,25 +171,30 @@ impl ListSweeper {
             )
         };
         if !slots.propose(ctx, slot, Command::Lists(command), waiter) {
-            // There may be no next leader who would find it, as when a transfer fails.
+            // Retry here, because there may be no next leader to take over, for example if a transfer fails.
             self.reclaimer.retry_page(ctx);
         } else if let Some(last) = last_uid {
             job.after = last;
         }
     }
 
-    /// What becomes of their conversations is owed to them, unless the lists changed meanwhile: then the page is looked at again.
+    /// Handles the outcome of the membership updates for a page, and loads the page again.
+    ///
+    /// If the updates were committed, the page is purged next. If the lists changed in the meantime, the updates are
+    /// proposed again.
     pub fn on_memberships_updated(&mut self, ctx: &mut Ctx, slot: SlotId, generation: u64, outcome: &Outcome) {
         let id = (slot, generation);
         self.memberships_updated = self.reclaimer.is_current(id) && matches!(outcome, Outcome::ListEdited { .. });
         self.reclaimer.finish_page(ctx, id, false);
     }
 
-    /// They are gone, or perhaps not: then they are found by whoever leads next.
+    /// Continues after the purge of a page, regardless of its outcome. If the purge was not committed, the next leader
+    /// finds the remaining rows.
     pub fn on_purged(&mut self, ctx: &mut Ctx, slot: SlotId, generation: u64, last: bool) {
         self.reclaimer.finish_page(ctx, (slot, generation), last);
     }
 
+    /// Loads further obsolete lists, and retries failed loads and proposals.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         for (slot, from) in core::mem::take(&mut self.unread) {
             SweepJob::read_list(ctx, slot, from);
@@ -191,7 +203,10 @@ impl ListSweeper {
     }
 }
 
-/// The edit that gives them their conversations again, all of them unread as after any deny list; or ends those of former members.
+/// Builds the edit that updates the memberships of users on an obsolete list.
+///
+/// Former members lose their conversation. Formerly denied users get it back with all messages unread, as after any
+/// removal from a deny list.
 fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, uids: Vec<Text>) -> ListEdit {
     let members = record.list(ListKind::Members);
     let has_left = obsolete.list == ListKind::Members;

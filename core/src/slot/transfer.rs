@@ -1,4 +1,4 @@
-//! What the replicas of slots do when a leader is lost or gives way (cluster-and-raft 4.23). `shard/transfer.rs` decides when one does.
+//! Slot failover and leadership transfer (cluster-and-raft 4.23). `shard/transfer.rs` decides when to transfer a slot.
 
 use super::Slots;
 use crate::ctx::Ctx;
@@ -9,14 +9,16 @@ use crate::raft::fast_election::CampaignOrder;
 use crate::raft::group::Input;
 use alloc::vec::Vec;
 
-/// It alternates among the slots that prefer one node, so that the others share them.
+/// Returns the order in which the voters campaign when the slot's leader fails.
+///
+/// The order alternates among the slots that prefer the same node, which spreads these slots over the remaining nodes.
 fn campaign_order(ctx: &Ctx, id: SlotId) -> CampaignOrder {
     let nth = usize::from(id.0) / ctx.config.replicas.len().max(1);
     if nth.is_multiple_of(2) { CampaignOrder::Ascending } else { CampaignOrder::Descending }
 }
 
 impl Slots {
-    /// The link to this member broke: slots that it led elect at once.
+    /// Notifies all slots that the link to `peer` is down. The slots that `peer` led hold an election immediately.
     pub fn on_peer_down(&mut self, ctx: &mut Ctx, peer: Replica) {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             let order = campaign_order(ctx, SlotId(id));
@@ -24,12 +26,13 @@ impl Slots {
         }
     }
 
-    /// The process stops: no slot stands any more.
+    /// Prevents all slots from campaigning, because the process is shutting down.
     pub fn stop_campaigning(&mut self) {
         self.slots.values_mut().for_each(|slot| slot.shutting_down = true);
     }
 
-    /// The other voters, in the order in which they succeed this one: the preferred one first.
+    /// Returns the slot's other voters in the order in which they should take over leadership. The preferred leader
+    /// comes first.
     #[must_use]
     pub fn successors(ctx: &Ctx, id: SlotId) -> Vec<Replica> {
         let mut others = ctx.config.voters(id, ctx.store);
@@ -41,7 +44,8 @@ impl Slots {
         others
     }
 
-    /// Whether the slot is led here, and that member answers and lacks little of its log.
+    /// Returns `true` if this shard leads the slot, and `member` has responded recently and is close to the end of the
+    /// log.
     #[must_use]
     pub fn is_caught_up(&self, ctx: &Ctx, id: SlotId, member: Replica) -> bool {
         let Some(group) = self.slots.get(&id.0).and_then(|slot| slot.group.as_ref()) else { return false };
@@ -49,32 +53,34 @@ impl Slots {
             && group.peer_last_seen(member).is_some_and(|at| ctx.now.mono.since(at) < limits::SUCCESSOR_CONTACT_TIMEOUT)
     }
 
-    /// Whether entries of the slot are not applied yet.
+    /// Returns `true` if the slot has log entries that are not applied yet.
     #[must_use]
     pub fn is_applying(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|slot| !slot.queue.is_empty())
     }
 
-    /// Whether SENDs go back to their owners, because the slot is about to be led elsewhere.
+    /// Returns `true` if SENDs are returned to their owner shards because the slot's leadership is being transferred.
     #[must_use]
     pub fn is_redirecting_sends(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|slot| slot.redirects_sends)
     }
 
-    /// They do from now on, until [`Self::finish_transfer`].
+    /// Makes the slot return SENDs to their owner shards until [`Self::finish_transfer`] is called.
     pub fn start_redirecting_sends(&mut self, id: SlotId) {
         if let Some(slot) = self.slots.get_mut(&id.0) {
             slot.redirects_sends = true;
         }
     }
 
-    /// The slot takes no more commands, and `target` stands once it has all of them.
+    /// Starts a leadership transfer. The slot rejects new proposals, and `target` campaigns once it has the complete
+    /// log.
     pub fn start_transfer(&mut self, ctx: &mut Ctx, id: SlotId, target: Replica) {
-        // Proposals are numbered from 1.
+        // Context 0 cannot collide with a proposal, because proposals are numbered from 1.
         self.step(ctx, id.0, Input::Transfer { ctx: 0, target });
     }
 
-    /// If the slot is still led here, it takes everything again.
+    /// Ends a completed or failed transfer. If this shard is still the leader, the slot accepts proposals and SENDs
+    /// again.
     pub fn finish_transfer(&mut self, ctx: &mut Ctx, id: SlotId) {
         let Some(slot) = self.slots.get_mut(&id.0) else { return };
         slot.redirects_sends = false;

@@ -1,4 +1,4 @@
-//! A user's send ban, for connections whose knowledge of it is void (semantics 4.4.3).
+//! Looks up a user's send ban for a connection whose cached value is stale (semantics 4.4.3).
 
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::ConnRef;
@@ -9,13 +9,14 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Reads the user's record.
+/// Starts loading the record of `uid`. `on_record_loaded` handles the result.
 pub fn load_send_ban(ctx: &mut Ctx, reply_to: ConnRef, uid: &Text) {
     let key = keys::record(ctx.leader_for_key(uid).slot, &person_key(uid));
     ctx.load(LoadWaiter::UserRecord(reply_to), [Query::Get { family: Family::Meta, key }]);
 }
 
-/// It was read; `None` = the store could not.
+/// Responds to `reply_to` with the send ban from the loaded user record. If the load failed (`results` is `None`) or
+/// the record is corrupt, the response has `banned: None`.
 pub fn on_record(ctx: &mut Ctx, reply_to: ConnRef, results: Option<Vec<QueryResult>>) {
     let record = QueryResult::decode_row::<ChannelRecord>(results.and_then(|f| f.into_iter().next())).ok();
     let banned = record.map(|record| record.is_some_and(|r| r.flags.send_ban));

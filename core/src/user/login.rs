@@ -1,4 +1,7 @@
-//! Logins (semantics 3.2). A wrong CONNECT disturbs nobody whom it names.
+//! Authenticates CONNECTs on the user authority (semantics 3.2).
+//!
+//! Each CONNECT is checked independently, so a failed login does not affect the sessions or other logins of the same
+//! user.
 
 use super::{Users, send_verdict};
 use crate::api::hooks::TokenCheck;
@@ -19,34 +22,39 @@ use bytes::Bytes;
 use subtle::ConstantTimeEq;
 use wukong_proto::Text;
 
-/// The last of the device flags that clients use: 0 app, 1 web, 2 PC.
+/// The highest device flag that clients use (0 is app, 1 is web, 2 is PC).
 const DEVICE_FLAG_PC: u8 = 2;
 
-/// A CONNECT whose rows are being read.
+/// A CONNECT that is waiting for its rows to load or for the backend to check its token.
 #[derive(Clone, Debug)]
 pub(super) struct PendingLogin {
+    /// The user's index in `Users::slab`.
     user_index: u32,
     pub event: Box<ConnectEvent>,
-    /// Its token is checked.
+    /// `true` if the token must be checked against the stored device row.
     check_token: bool,
-    /// Of its device, as the back end said that judges tokens.
+    /// The device level that the backend's token check returned. 0 if there is no such check.
     level: u8,
-    /// The load brings the row of its device, too.
+    /// `true` if the load includes the device row.
     loads_device: bool,
-    /// The user's record as it was written since.
+    /// The user's flags, if the record was updated after the login started. They override the loaded record.
     pub updated_flags: Option<ChannelFlags>,
-    /// The connection ended meanwhile, or its link, or the office.
+    /// `true` if the result must be discarded, for example because the connection closed, its link failed, or this
+    /// shard lost the slot's leadership.
     abandoned: bool,
 }
 
 impl Users {
+    /// Handles a CONNECT forwarded by the owner shard `from`. In a cluster, a quorum must first confirm that this shard
+    /// still leads the user's slot, so that the token is not checked against stale rows.
     pub fn on_connect(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
         ctx.finish_work(from, WorkClass::Admit);
         if self.standalone {
             return self.log_in(ctx, slots, event);
         }
         let (slot, conn) = (ctx.leader_for_key(&event.uid).slot, event.conn);
-        // It was meant for an office that is over. Its owner has been told so, and sends it to the next leader.
+        // The CONNECT was meant for an earlier leadership of the slot. The owner has been notified of the change and
+        // resends it to the new leader.
         if !self.is_owner_synced(slot, conn.shard) {
             return;
         }
@@ -62,7 +70,8 @@ impl Users {
         slots.confirm(ctx, slot, SlotWaiter::Login { conn, login_id });
     }
 
-    /// A majority has confirmed that the rows here are the newest, or it has not.
+    /// Continues a login after the leadership confirmation. `confirmed` is `true` if a quorum has confirmed that the
+    /// local rows are current. Otherwise the login fails as unavailable.
     pub fn on_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
         if self.awaiting_quorum.get(&conn).is_some_and(|(id, _)| *id == login_id)
             && let Some((_, event)) = self.awaiting_quorum.remove(&conn)
@@ -93,7 +102,7 @@ impl Users {
             return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
         }
         let device = check_token.then(|| keys::device(slot, &event.uid, event.device_flag));
-        // Whoever is wrong again and again costs no reading.
+        // Reject from the cache when possible, so that repeated failed logins cause no disk reads.
         if let Some(row) = device.as_ref().and_then(|key| slots.cached_row(slot, key))
             && let Some(Err(error)) = check_device_token(row.as_ref(), &event)
         {
@@ -106,7 +115,8 @@ impl Users {
         self.load_rows(ctx, slots, event, device);
     }
 
-    /// Reads what decides: the user's record, the row of the device, and, of a visitor, whether any device has a token.
+    /// Starts loading the rows that decide a login: the user record, the device row and, for a visitor, any one device
+    /// row of the user. If the backend checks tokens, requests that check first.
     fn load_rows(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
         if self.logins.len() >= limits::LOGINS_MAX {
             return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
@@ -115,9 +125,10 @@ impl Users {
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check_token = device.is_some();
         let get = |key| Query::Get { family: Family::Meta, key };
-        // The record is read past what is kept in memory: few have one.
+        // The user record bypasses the row cache because few users have one.
         let record = get(keys::record(slot, &person_key(&event.uid)));
-        // The device's row is kept from here on, if it is not there already: a token that changes meanwhile counts.
+        // Pin the device row in the cache, so that a token change during the load takes effect. Load the row only if it
+        // is not cached.
         let missing = device.filter(|key| slots.start_read(slot, key));
         let any_device = (check_token && kind::is_visitor(&event.uid)).then(|| {
             let (from, to) = keys::devices_range(slot, &event.uid);
@@ -149,7 +160,8 @@ impl Users {
         );
     }
 
-    /// The back end has judged a token. Whether its user is banned is still for the record to say.
+    /// Handles the result of the backend's token check, which is the device level on success. The user record is then
+    /// loaded to check for a ban.
     pub fn on_token_checked(&mut self, ctx: &mut Ctx, login_id: u64, level: Result<u8, ConnectVerdict>) {
         let Some(login) = self.logins.get_mut(&login_id) else { return };
         let (index, conn, uid) = (login.user_index, login.event.conn, &login.event.uid);
@@ -167,7 +179,7 @@ impl Users {
         self.remove_if_unused(index);
     }
 
-    /// The rows of a CONNECT were read; `None` = the store could not.
+    /// Completes a login after its rows have been loaded. `results` is `None` if the load failed.
     pub fn on_login_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -196,20 +208,23 @@ impl Users {
         }
     }
 
-    /// If the connection's login is under way, it comes to nothing.
+    /// Abandons the logins of `conn` that are in flight.
     pub(super) fn abandon_login(&mut self, index: u32, conn: ConnRef) {
         for (.., login_id) in self.logins_by_user.range((index, conn, 0)..=(index, conn, u64::MAX)) {
             self.logins.entry(*login_id).and_modify(|login| login.abandoned = true);
         }
     }
 
-    /// The same of all these logins. Their owners send them again.
+    /// Abandons all logins in flight that match `predicate`. Their owners resend them.
     pub(super) fn abandon_logins_if(&mut self, predicate: impl Fn(&ConnectEvent) -> bool) {
         self.awaiting_quorum.retain(|_, (_, event)| !predicate(event));
         self.logins.values_mut().for_each(|login| login.abandoned |= predicate(&login.event));
     }
 
-    /// Devices were signed out: what the back end says of their tokens may be older than that. They come again, and it is asked anew.
+    /// Fails the logins of `uid` with one of the device `flags` after those devices were signed out, if the backend
+    /// checks tokens.
+    ///
+    /// The backend's response may predate the sign-out. The clients reconnect, and their tokens are checked again.
     pub(super) fn cancel_token_checks(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
         let Some(index) = self.by_uid.get(uid).filter(|_| ctx.config.hooks.token_check.is_some()) else { return };
         for login_id in self.login_ids_of_user(*index).collect::<Vec<_>>() {
@@ -224,7 +239,7 @@ impl Users {
         }
     }
 
-    /// Logins of a user that are under way.
+    /// Returns the IDs of the user's logins in flight.
     pub(super) fn login_ids_of_user(&self, index: u32) -> impl Iterator<Item = u64> {
         let first = ConnRef { shard: ShardAddr(0), id: ConnId(0) };
         self.logins_by_user
@@ -234,7 +249,8 @@ impl Users {
     }
 }
 
-/// What the rows say: the token first, then whether the user is banned. The level of the device, and the flags of the user.
+/// Decides a login from its loaded rows: checks the token first, then the ban. On success, returns the device level and
+/// the user's flags.
 fn decide_login(
     ctx: &Ctx,
     slots: &mut Slots,
@@ -253,12 +269,12 @@ fn decide_login(
         if ctx.mutant(Mutant::UnreadableLoginRowLeak) && unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
-        // Always asked: it also lets go of the row.
+        // Call this even if the load failed, because it also unpins the row.
         let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
         if unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
-        // Of a visitor: whether any device has a token.
+        // Loaded only for visitors. A visitor may log in without a token only if none of its devices has a row.
         let has_any_token = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
         let has_any_token = ctx.mutate(Mutant::VisitorTokenOptional, has_any_token, has_any_token.map(|_| false));
         level = match (check_device_token(row.as_ref(), event), has_any_token) {
@@ -278,7 +294,8 @@ fn decide_login(
     if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags)) }
 }
 
-/// What the row of its device says of a login: the device's level. `None`: there is no row, and a visitor may not need one.
+/// Checks the token of a CONNECT against the device row, and returns the device level on success. Returns `None` for a
+/// visitor without a device row, who may not need a token.
 fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, LoginError>> {
     let visitor = kind::is_visitor(&event.uid);
     match row.map(Device::decode) {
@@ -286,7 +303,7 @@ fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Resul
         Some(Ok(device)) if token_matches(&device.token, &event.token) => {
             Some(Ok(if visitor { 0 } else { device.level }))
         }
-        // A token that was taken back leaves its row: whoever signed out stays out, visitors too.
+        // A revoked token leaves a row with an empty token, so a signed-out user cannot log in, even as a visitor.
         Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => Some(Err(LoginError::WrongToken)),
         _ => Some(Err(missing_token_error(event))),
     }
@@ -296,8 +313,10 @@ fn missing_token_error(event: &ConnectEvent) -> LoginError {
     if event.token.is_empty() { LoginError::NoToken } else { LoginError::NoTokenRegistered(event.device_flag) }
 }
 
-/// Says so if a wrong token is that of another kind of device of the user, the most common mistake of back ends. Only what is in memory
-/// is looked at: being wrong costs no reading.
+/// Returns `WrongDeviceFlag` if the rejected token is registered for another device flag of the user, which is the most
+/// common backend mistake. Otherwise returns `error`.
+///
+/// Only cached rows are checked, so a failed login causes no extra disk reads.
 fn refine_login_error(slots: &Slots, slot: SlotId, event: &ConnectEvent, error: LoginError) -> LoginError {
     let announced = event.device_flag;
     let has_matching_token = |flag: &u8| {
@@ -309,7 +328,7 @@ fn refine_login_error(slots: &Slots, slot: SlotId, event: &ConnectEvent, error: 
     registered.map_or(error, |registered| LoginError::WrongDeviceFlag { announced, registered })
 }
 
-/// Compares in constant time: how long it takes tells no more than the length. The empty token is none.
+/// Compares tokens in constant time, so the timing reveals only the length. An empty token never matches.
 fn token_matches(expected: &Text, actual: &Text) -> bool {
     !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(actual.as_bytes()))
 }

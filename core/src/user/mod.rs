@@ -1,4 +1,7 @@
-//! Users at their authority: logins, the presence registry, kicks and pace (semantics 3.2–3.4).
+//! The user authority: logins, the presence registry, kicks and per-user rate limits (semantics 3.2–3.4).
+//!
+//! The authority of a user is the shard that leads the user's slot. Its in-memory *registry* lists the user's
+//! connections on all nodes.
 
 pub mod ban;
 mod login;
@@ -26,24 +29,29 @@ use slot_presence::SlotPresence;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
+/// The in-memory state of one user.
 #[derive(Clone, Debug)]
 struct User {
     uid: Text,
+    /// The registered connections, oldest first.
     conns: SmallVec<[PresenceEntry; 1]>,
     limiter: RateLimiter,
 }
 
-/// All users whose authority is this shard and who are online or log in.
+/// The users whose authority is this shard and who are online or logging in.
 #[derive(Clone, Debug)]
 pub struct Users {
+    /// Maps a uid to its index in `slab`.
     by_uid: Map<Text, u32>,
     slab: Slab<User>,
-    /// Logins whose rows are being read, and which they are of a user.
+    /// Logins that are waiting for rows or a token check, by login ID.
     logins: BTreeMap<u64, PendingLogin>,
+    /// An index of `logins`, as `(user index, connection, login ID)`.
     logins_by_user: BTreeSet<(u32, ConnRef, u64)>,
-    /// Logins that wait until their slot is confirmed, with their numbers.
+    /// Logins that are waiting for a quorum to confirm the slot's leadership, with their login IDs.
     awaiting_quorum: BTreeMap<ConnRef, (u64, Box<ConnectEvent>)>,
-    /// None at a node alone, whose registry always has all connections.
+    /// The presence state of each slot that this shard leads. Empty on a standalone node, whose registry is always
+    /// complete.
     presence_by_slot: BTreeMap<SlotId, SlotPresence>,
     standalone: bool,
     timer_at: Instant,
@@ -53,6 +61,8 @@ pub struct Users {
 }
 
 impl Users {
+    /// Creates an empty registry. `standalone` is `true` if the node is not part of a cluster, in which case presence
+    /// resyncs are not needed.
     pub fn new(limits: UserLimits, standalone: bool, hash_seed: u64) -> Self {
         Self {
             by_uid: Map::with_hasher(hasher(hash_seed)),
@@ -69,12 +79,13 @@ impl Users {
         }
     }
 
-    /// Users with at least one authenticated connection.
+    /// Returns the number of users with at least one registered connection.
     #[must_use]
     pub const fn online_count(&self) -> usize {
         self.online_count
     }
 
+    /// Returns the slab index of `uid`, and adds the user if necessary.
     fn get_or_insert(&mut self, uid: &Text) -> u32 {
         if let Some(index) = self.by_uid.get(uid) {
             return *index;
@@ -86,7 +97,7 @@ impl Users {
         index
     }
 
-    /// Forgets a user with nothing left.
+    /// Removes a user who has no connections and no logins in flight. The rate limiter state is cached separately.
     fn remove_if_unused(&mut self, index: u32) {
         let user = &self.slab[index as usize];
         if user.conns.is_empty() && self.login_ids_of_user(index).next().is_none() {
@@ -96,6 +107,7 @@ impl Users {
         }
     }
 
+    /// Removes a closed connection from the registry and abandons its login if one is in flight.
     pub fn on_conn_closed(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
         self.awaiting_quorum.remove(&conn);
         self.remove_from_resync(ctx.leader_for_key(uid).slot, conn);

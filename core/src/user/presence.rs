@@ -1,25 +1,30 @@
-//! A connection in the registry of its user.
+//! The entries of the presence registry, which lists the connections of each online user.
 
 use super::Users;
 use super::slot_presence::SlotPresence;
 use crate::ids::ConnRef;
 use wukong_proto::Text;
 
-/// A live connection of a user.
+/// A registered connection of a user.
 #[derive(Clone, Debug)]
 pub struct PresenceEntry {
+    /// The connection and the shard that owns it.
     pub conn: ConnRef,
+    /// The device type from the CONNECT: 0 is app, 1 is web, 2 is PC.
     pub device_flag: u8,
+    /// The device ID from the CONNECT.
     pub device_id: Text,
-    /// 0 slave, 1 master.
+    /// Device level: 0 is slave, 1 is master.
     pub level: u8,
-    /// It is at another node, which has not answered its kick. It is not online any more, but pushes still wait for its owner: if the kick
-    /// is lost with this leader, the connection lives on.
+    /// `true` if the connection is on another node and its owner has not confirmed a kick yet.
+    ///
+    /// The connection no longer counts as online, but pushes still go to its owner and wait for it. If this leader
+    /// fails and the kick is lost, the connection stays open.
     pub kicked: bool,
 }
 
 impl Users {
-    /// What users wait for.
+    /// Returns labeled counts of the logins and presence work in flight. All of them are zero when the shard is idle.
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
             ("logins", self.logins.len() + self.logins_by_user.len() + self.awaiting_quorum.len()),

@@ -1,5 +1,7 @@
-//! What one user may cost: messages, their bytes, and chats that they open, each at a rate and with a burst. Whoever is beyond it
-//! is refused nothing. The connection that sent is told to decode nothing for a while, so that the rest waits in its socket.
+//! Per-user rate limits on messages, payload bytes and new chats, each with a rate and a burst size.
+//!
+//! Exceeding a limit does not reject any message. Instead, the sending connection is told to pause decoding, so further
+//! frames wait in its socket (see `conn/rate_limit.rs`).
 
 use super::Users;
 use crate::config::UserLimits;
@@ -11,14 +13,14 @@ use crate::map::{BTreeMap, BTreeSet};
 use crate::time::Instant;
 use wukong_proto::Text;
 
-/// What is not paid for by users who are gone: it is theirs again when they come back.
+/// Retains the rate limiters of offline users until they have refilled, so that reconnecting does not reset the limits.
 #[derive(Clone, Debug)]
 pub(super) struct RateLimiterCache {
     pub quota: Quota,
     by_uid: BTreeMap<Text, RateLimiter>,
-    /// The keys of `gone`, by when nothing has to be known of them any more.
+    /// The keys of `by_uid`, ordered by the time at which the limiter has refilled and can be dropped.
     by_expiry: BTreeSet<(Instant, Text)>,
-    /// When somebody sent last.
+    /// When any user was last charged. Serves as the current time for expiry.
     last_charge_at: Instant,
 }
 
@@ -32,7 +34,8 @@ impl RateLimiterCache {
         }
     }
 
-    /// A user leaves memory.
+    /// Stores the limiter of a user who is being removed from memory, unless it has refilled. First evicts expired
+    /// entries and, if the cache is full, the entry that expires soonest.
     pub fn store(&mut self, uid: &Text, limiter: RateLimiter) {
         while let Some((at, _)) = self.by_expiry.first()
             && (*at <= self.last_charge_at || self.by_uid.len() >= limits::RATE_LIMIT_OFFLINE_USERS_MAX)
@@ -47,9 +50,9 @@ impl RateLimiterCache {
         }
     }
 
-    /// A user comes into memory.
+    /// Removes and returns the cached limiter of `uid`, or returns a new limiter if there is none.
     pub fn restore(&mut self, uid: &Text) -> RateLimiter {
-        // Nearly always there is none.
+        // Fast path: the cache is almost always empty.
         let Some(limiter) = (!self.by_uid.is_empty()).then(|| self.by_uid.remove(uid)).flatten() else {
             return RateLimiter::default();
         };
@@ -59,28 +62,31 @@ impl RateLimiterCache {
 }
 
 impl Users {
-    /// Other rates, at which nobody owes anything yet.
+    /// Applies new rate limits and resets the usage of all users.
     pub fn set_limits(&mut self, limits: UserLimits) {
         self.limiter_cache = RateLimiterCache::new(limits);
         self.slab.iter_mut().for_each(|(_, user)| user.limiter = RateLimiter::default());
     }
 
-    /// A connection says what it has sent. What the server's own back end sends for a user costs them nothing.
+    /// Charges a user for the SENDs that a connection has reported. Messages that the backend sends on behalf of the
+    /// user are not charged.
     pub fn on_usage_report(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, messages: u32, bytes: u32) {
         self.charge(ctx, uid, conn, |limiter, now, quota| limiter.add_messages(now, quota, messages, bytes));
     }
 
-    /// A channel began with a message of this user.
+    /// Charges a user for a message that created a new channel.
     pub fn on_new_chat(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef) {
         self.charge(ctx, uid, conn, RateLimiter::add_new_chat);
     }
 
-    /// Many get what this user said.
+    /// Charges a user for messages with a large fan-out. `count` is the number of online recipients times the number of
+    /// messages.
     pub fn on_fan_out(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, count: u32) {
         self.charge(ctx, uid, conn, |limiter, now, quota| limiter.add_recipients(now, quota, count));
     }
 
-    /// Also who is not registered pays: a connection that was kicked still sends.
+    /// Applies `add` to the user's limiter, and throttles `conn` if a limit is exceeded. Users without a registered
+    /// connection are charged too, because a kicked connection can still send.
     fn charge(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, add: impl Fn(&mut RateLimiter, Instant, Quota)) {
         let index = self.get_or_insert(uid);
         let now = ctx.now.mono;

@@ -1,4 +1,5 @@
-//! Registration, kicks (semantics 3.4) and deliveries to a user's connections.
+//! Operations on the presence registry: registering connections, kicking them (semantics 3.4), and delivering messages
+//! to them.
 
 use super::presence::PresenceEntry;
 use super::{User, Users, send_verdict};
@@ -16,19 +17,22 @@ use core::time::Duration;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
+/// The DISCONNECT text for a connection that is replaced by a login from another device.
 const KICKED_TEXT: &str = "login in other device";
 
-/// Which connections of a user a back end puts out, what they are told, and how long they have (semantics 3.3.1, 3.3.2, 3.6.2).
+/// A backend's request to disconnect some or all connections of a user (semantics 3.3.1, 3.3.2, 3.6.2).
 #[derive(Clone, Debug)]
 pub struct Kick {
-    /// Device flags; `None`: all.
+    /// The device flags of the connections to kick. `None` kicks all connections.
     pub flags: Option<Vec<u8>>,
+    /// The reason text in the DISCONNECT frame.
     pub text: &'static str,
+    /// Time between sending the DISCONNECT and closing the connection.
     pub close_delay: Duration,
 }
 
 impl Kick {
-    /// Of a user who is banned.
+    /// Kicks all connections of a banned user.
     pub const BAN: Self = Self { flags: None, text: "this user was banned", close_delay: limits::BAN_CLOSE_DELAY };
 }
 
@@ -39,7 +43,7 @@ impl User {
 }
 
 impl Users {
-    /// Ends a login that is right: registers the connection and answers its owner.
+    /// Completes a successful login: registers the connection and sends the verdict to its owner.
     pub(super) fn register(
         &mut self,
         ctx: &mut Ctx,
@@ -49,7 +53,8 @@ impl Users {
         send_ban: Option<bool>,
     ) {
         let ConnectEvent { conn, device_flag, .. } = *event;
-        // Before those that it replaces end: a user who changes connections is not offline in between.
+        // Report the new connection before kicking those it replaces, so that the user does not appear offline in
+        // between.
         report_status(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
         self.add_conn(
             ctx,
@@ -60,7 +65,8 @@ impl Users {
         send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
     }
 
-    /// Adds the newest connection of a user, and kicks what it replaces.
+    /// Adds a user's newest connection. Kicks the connections that it replaces, and one more if the user is at the
+    /// connection limit.
     pub(super) fn add_conn(&mut self, ctx: &mut Ctx, index: u32, mut new_entry: PresenceEntry) {
         let user = &mut self.slab[index as usize];
         self.online_count += usize::from(user.conns.is_empty());
@@ -69,7 +75,7 @@ impl Users {
             kick_oldest_slave(ctx, user);
         }
         if !ctx.is_local(new_entry.conn.shard) {
-            // It must not keep the frame in which it came.
+            // Copy the device ID so that it does not keep the peer frame's buffer alive.
             new_entry.device_id = new_entry.device_id.detached();
         }
         user.conns.push(new_entry);
@@ -81,6 +87,7 @@ impl Users {
         if let Some(at) = user.conns.iter().position(|p| p.conn == conn) {
             let removed = user.conns.remove(at);
             if removed.kicked {
+                // The owner has confirmed the kick. A call may be waiting for that.
                 ctx.run_queue.push_back(RunKey::SlotPresence);
             } else {
                 report_status(ctx, &user.uid, conn, removed.device_flag, false);
@@ -91,7 +98,7 @@ impl Users {
         }
     }
 
-    /// The connections of these users, by uid.
+    /// Returns one entry for each online connection of the given users, in the order of `uids`.
     #[must_use]
     pub fn online_devices(&self, uids: &[Text]) -> Vec<OnlineDevice> {
         let users = uids.iter().filter_map(|u| self.by_uid.get(u)).map(|i| &self.slab[*i as usize]);
@@ -99,29 +106,29 @@ impl Users {
         users.flat_map(|u| u.online_conns().map(move |p| row(u, p))).collect()
     }
 
-    /// Whether the user has a connection that messages are pushed to.
+    /// Returns `true` if the user has a registered connection, including one whose kick is not confirmed yet.
     #[must_use]
     pub fn is_online(&self, uid: &Text) -> bool {
         self.by_uid.get(uid).is_some_and(|i| !self.slab[*i as usize].conns.is_empty())
     }
 
-    /// The connections of a user.
+    /// Returns the connections of a user that have not been kicked.
     pub fn online_conns(&self, uid: &Text) -> impl Iterator<Item = &PresenceEntry> + Clone {
         self.by_uid.get(uid).into_iter().flat_map(|i| self.slab[*i as usize].online_conns())
     }
 
-    /// The same, and those whose kick may still be lost: all that a push goes to.
+    /// Returns all connections that a push to this user goes to, including those whose kick is not confirmed yet.
     #[must_use]
     pub fn registered_conns(&self, uid: &Text) -> &[PresenceEntry] {
         self.by_uid.get(uid).map_or(&[], |i| &self.slab[*i as usize].conns)
     }
 
-    /// All users who may have a connection.
+    /// Returns the uids of all users in memory. This includes users who are still logging in.
     pub fn uids(&self) -> impl Iterator<Item = &Text> {
         self.slab.iter().map(|(_, user)| &user.uid)
     }
 
-    /// The record of a user changed. A ban ends what they have open.
+    /// Applies a changed user record to the logins in flight. If the user is now banned, kicks all their connections.
     pub fn on_record_changed(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
         if let Some(index) = self.by_uid.get(uid) {
             for login_id in self.login_ids_of_user(*index).collect::<SmallVec<[u64; 4]>>() {
@@ -149,7 +156,9 @@ impl Users {
         self.remove_if_unused(index);
     }
 
-    /// Delivers to every connection of a user but the origin, or to none: `Some(shard)` names one without credit.
+    /// Sends a delivery to every connection of a user, except the connection that sent the message.
+    ///
+    /// If any owner lacks credit, sends nothing and returns that owner's address. Otherwise returns `None`.
     pub fn deliver(&self, ctx: &mut Ctx, uid: &Text, delivery: &Arc<Delivery>) -> Option<ShardAddr> {
         let index = self.by_uid.get(uid).copied()?;
         let user = &self.slab[index as usize];
@@ -173,14 +182,15 @@ impl Users {
     }
 }
 
-/// A connection came or went (semantics 3.5).
+/// Reports to the status hook feed, if there is one, that a connection went online or offline (semantics 3.5).
 fn report_status(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, online: bool) {
     if ctx.config.hooks.has_feed(FeedKind::Status) {
         ctx.notify(ctx.me(), Notification::Status { conn, uid: uid.clone(), device_flag, online });
     }
 }
 
-/// Returns whether its entry stays: see [`Presence::kicked`].
+/// Sends a kick to the connection's owner, unless one was sent before. Returns `true` if the entry must stay in the
+/// registry until the owner confirms (see [`PresenceEntry::kicked`]).
 fn send_kick(
     ctx: &mut Ctx,
     uid: &Text,
@@ -198,7 +208,10 @@ fn send_kick(
     !ctx.is_local(conn.shard)
 }
 
-/// The table of semantics 3.4: only the new connection's level counts, only its device flag is affected.
+/// Kicks the connections that `new_entry` replaces (semantics 3.4).
+///
+/// Only connections with the same device flag are affected, and only the level of the new connection matters. A master
+/// replaces all of them. A slave replaces only those with the same device ID.
 fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
     user.conns.retain(|p| {
         let same_device = p.device_id == new_entry.device_id;
@@ -209,6 +222,7 @@ fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
     });
 }
 
+/// Kicks the user's oldest slave connection, or the oldest master if there is no slave.
 fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
     let oldest = user.online_conns().min_by_key(|p| p.level).map(|p| p.conn);
     user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, ctx.config.timeouts.kick_close));

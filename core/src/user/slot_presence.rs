@@ -1,7 +1,11 @@
-//! The registry of a slot lives as long as its leader's office, and is rebuilt by a roll call (semantics 3.8). A node alone needs neither.
+//! The slot leader's side of presence in a cluster (semantics 3.8). The owner's side is in `conn/presence.rs`.
 //!
-//! An owner whose link to the leader ends cannot tell whether the leader died or goes on without it. So no leader goes on without an owner
-//! before the slot's [`Roll`] says so, and whoever is called next knows from it which connections may have missed something.
+//! A slot's registry exists only in the leader's memory. A new leader rebuilds it by a *presence resync*, in which
+//! every owner sends its connections. A standalone node does not need this.
+//!
+//! An owner that loses its link to the leader cannot tell whether the leader has failed or is continuing without it. A
+//! leader therefore commits [`PresenceWatermarks`] to the slot before it continues without an owner. Whichever leader
+//! receives that owner's next resync uses them to find the connections that may have missed a push or a kick.
 
 use super::Users;
 use super::presence::PresenceEntry;
@@ -19,32 +23,34 @@ use crate::time::Instant;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// A roll call that is not answered yet.
+/// A resync from one owner that has not been acknowledged yet.
 #[derive(Clone, Debug, Default)]
 struct PendingResync {
     conns: BTreeMap<ConnId, ResyncEntry>,
-    /// Its last page has come.
+    /// `true` once the last page has arrived.
     complete: bool,
 }
 
-/// Of one slot that is led here.
+/// The presence state of one slot that this shard leads. It lasts for one leader epoch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotPresence {
-    /// Of the next login.
+    /// The sequence number for the next login. Its epoch is the current leader epoch.
     next_login_seq: LoginSeq,
-    /// The first roll waits for owners until then.
+    /// How long a new leader waits for all owners to resync before it proposes the first watermarks. `None` once that
+    /// wait is over.
     resync_deadline: Option<Instant>,
     resyncs: BTreeMap<ShardAddr, PendingResync>,
-    /// Owners that the next roll keeps.
+    /// The owners that the leader is serving. The next watermark update keeps their connections valid.
     live_owners: BTreeSet<ShardAddr>,
-    /// As recorded; none until the registry is rebuilt.
+    /// The committed watermarks. `None` until the registry has been rebuilt.
     watermarks: Option<PresenceWatermarks>,
-    /// A roll is to be proposed then.
+    /// When to propose a watermark update. `None` if no update is needed.
     propose_at: Option<Instant>,
+    /// `true` while a watermark proposal is in flight.
     proposing: bool,
-    /// Kicks that came before the registry was rebuilt; each is of a call in `calls`.
+    /// Kicks that arrived before the registry was rebuilt. Each belongs to an entry of `waiting_calls`.
     deferred_kicks: Vec<(Text, Kick)>,
-    /// Calls that wait until the kicks of a user cannot be lost.
+    /// API calls that wait until the kicks of a user can no longer be lost, as `(uid, call ID)`.
     waiting_calls: Vec<(Text, u64)>,
 }
 
@@ -57,7 +63,7 @@ impl SlotPresence {
         usize::from(!self.is_synced()) + self.resyncs.len() + self.deferred_kicks.len() + self.waiting_calls.len()
     }
 
-    /// Proposes a roll if it is time. Returns when to come again.
+    /// Proposes a watermark update if one is due. Returns the time at which to call this again.
     fn propose_watermarks_if_due(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) -> Instant {
         let now = ctx.now.mono;
         if let Some(deadline) = self.resync_deadline {
@@ -90,25 +96,28 @@ impl SlotPresence {
 }
 
 impl Users {
-    /// Whether pushes may go by the registry of this slot: every connection that it lacks is going to be closed.
+    /// Returns `true` if pushes can rely on the slot's registry: every connection that is missing from it is guaranteed
+    /// to be closed.
     #[must_use]
     pub fn is_synced(&self, slot: SlotId) -> bool {
         self.standalone || self.presence_by_slot.get(&slot).is_some_and(SlotPresence::is_synced)
     }
 
-    /// Whether the slot has been warm since it is led here: its registry says who is online.
+    /// Returns `true` if the slot has been synced at least once under the current leadership, so its registry shows
+    /// which users are online.
     #[must_use]
     pub fn is_rebuilt(&self, slot: SlotId) -> bool {
         self.standalone || self.presence_by_slot.get(&slot).is_some_and(|presence| presence.watermarks.is_some())
     }
 
-    /// Whether this owner may log in users of the slot.
+    /// Returns `true` if `owner` has completed its resync for the slot and may forward logins.
     pub(super) fn is_owner_synced(&self, slot: SlotId, owner: ShardAddr) -> bool {
         self.presence_by_slot
             .get(&slot)
             .is_some_and(|presence| presence.watermarks.is_some() && presence.live_owners.contains(&owner))
     }
 
+    /// Allocates the next login sequence number of a slot. Returns the default value on a standalone node.
     pub(super) fn next_login_seq(&mut self, slot: SlotId) -> LoginSeq {
         let Some(presence) = self.presence_by_slot.get_mut(&slot) else { return LoginSeq::default() };
         let login_seq = presence.next_login_seq;
@@ -116,7 +125,8 @@ impl Users {
         login_seq
     }
 
-    /// The slot has begun to be led here. Owners call as soon as they hear of it.
+    /// Starts rebuilding the registry of a slot that this shard now leads. Owners send their resyncs as soon as they
+    /// learn of the new leader.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
         if let Some(epoch) = slots.leader_epoch(slot).filter(|_| !self.standalone && slot.0 < ctx.config.slots) {
             let resync_deadline = Some(ctx.now.mono + limits::PRESENCE_RESYNC_TIMEOUT);
@@ -132,7 +142,8 @@ impl Users {
         }
     }
 
-    /// The registry goes with the office. Nobody is told: the connections live on, and their owners call the next leader.
+    /// Drops the registry of a slot that this shard no longer leads. The connections stay open and are not notified,
+    /// because their owners resync with the next leader.
     pub fn on_leadership_lost(&mut self, ctx: &Ctx, slots: &mut Slots, slot: SlotId) {
         let Some(presence) = self.presence_by_slot.remove(&slot) else { return };
         slots
@@ -148,7 +159,8 @@ impl Users {
         }
     }
 
-    /// A process takes its entries along. Slots of which it had any are cold until their roll says so.
+    /// Removes the connections of a disconnected process from the registry. The affected slots are not synced until new
+    /// watermarks have been committed.
     pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
         let now = ctx.now.mono;
         self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
@@ -172,7 +184,8 @@ impl Users {
         ctx.run_queue.push_back(RunKey::SlotPresence);
     }
 
-    /// A page of the connections that an owner has. Whoever calls an office that is over has been told so since.
+    /// Handles one page of an owner's resync. A page for another epoch is ignored, because its sender has been notified
+    /// of the leader change since.
     pub fn on_presence_resync(&mut self, ctx: &mut Ctx, owner: ShardAddr, page: PresenceResync) {
         let PresenceResync { slot, epoch, conns, last } = page;
         let Some(presence) =
@@ -191,7 +204,7 @@ impl Users {
         }
     }
 
-    /// A connection ended whose roll call may not be answered yet.
+    /// Removes a closed connection from its owner's pending resync, if there is one.
     pub(super) fn remove_from_resync(&mut self, slot: SlotId, conn: ConnRef) {
         if let Some(resync) =
             self.presence_by_slot.get_mut(&slot).and_then(|presence| presence.resyncs.get_mut(&conn.shard))
@@ -200,7 +213,7 @@ impl Users {
         }
     }
 
-    /// Proposes the rolls that are due, and answers calls whose kicks have arrived.
+    /// Proposes the watermark updates that are due, and completes the API calls whose kicks have been confirmed.
     pub fn run_slot_presence(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut next = Instant::NEVER;
         let has_unacked_kick =
@@ -215,7 +228,7 @@ impl Users {
         ctx.arm(Timer::SlotPresence, &mut self.timer_at, next);
     }
 
-    /// A roll that was proposed in this epoch has its outcome. True: the slot has become warm.
+    /// Handles the outcome of a watermark proposal made in `epoch`. Returns `true` if the slot is now synced.
     pub fn on_watermarks_outcome(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, outcome: Outcome) -> bool {
         let Some(presence) =
             self.presence_by_slot.get_mut(&slot).filter(|presence| presence.next_login_seq.epoch == epoch)
@@ -237,7 +250,8 @@ impl Users {
         true
     }
 
-    /// Registers the connections that have missed nothing, in the order of their logins, and names the others to their owners.
+    /// Acknowledges all fully received resyncs. Registers the connections that have missed nothing, in login order, and
+    /// reports the others to their owners to be closed.
     fn complete_resyncs(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let Some(SlotPresence { next_login_seq, resyncs, live_owners, watermarks: Some(watermarks), .. }) =
             self.presence_by_slot.get_mut(&slot)
@@ -271,8 +285,11 @@ impl Users {
         }
     }
 
-    /// Kicks for a call, which then gets an outcome as for a command: `Done` when no roll call can bring these connections back, because
-    /// their owners have answered or the roll goes without them.
+    /// Kicks connections of `uid` on behalf of an API call.
+    ///
+    /// The call receives an outcome, as it would for a proposed command. The outcome is `Done` once no resync can
+    /// restore the kicked connections, because their owners have confirmed the kick or the watermarks exclude those
+    /// owners. It is `Unknown` if this shard does not lead the slot or loses the leadership first.
     pub fn kick_for_call(&mut self, ctx: &mut Ctx, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
         self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());
         self.kick(ctx, &uid, &kick);

@@ -1,29 +1,32 @@
-//! A batch of writes: one flat buffer, so that a message costs no allocation of its own.
+//! Atomic write batches for the store.
+//!
+//! A [`WriteBatch`] encodes all of its writes into one buffer, so adding a message needs no allocation of its own.
 
 use alloc::vec::Vec;
 
-/// Column families (docs/internals/storage.md lists every key).
+/// A RocksDB column family. docs/internals/storage.md lists the keys of each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Family {
-    /// Tables of the slot state machines: exactly what a snapshot carries.
+    /// The tables of the slot state machines. A slot snapshot contains exactly these rows.
     Meta = 0,
-    /// Channel logs: the message table.
+    /// The channel logs, which also serve as the message table.
     Log = 1,
-    /// Dedup, message-id and sender rows, derived from the log.
+    /// Dedup, message id, sender and audience rows, all derived from the channel logs.
     Index = 2,
-    /// Epoch starts of channel logs.
+    /// Epoch markers, which record where each epoch starts in a channel log.
     EpochMarkers = 3,
-    /// Slot logs, hard state, channel heads, dirty rows, node rows: replica-local.
+    /// Replica-local state: slot logs, hard state, channel heads, dirty rows and the node's own rows.
     Raft = 4,
-    /// Work owed to other slots.
+    /// Unused. Outbox entries are stored in [`Family::Meta`], so that snapshots include them.
     Outbox = 5,
 }
 
 impl Family {
+    /// All column families, in discriminant order.
     pub const ALL: [Self; 6] = [Self::Meta, Self::Log, Self::Index, Self::EpochMarkers, Self::Raft, Self::Outbox];
 
-    /// Name of the column family on disk.
+    /// Returns the name of the column family on disk.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,22 +51,32 @@ impl Family {
     }
 }
 
-/// One write, borrowed from its batch.
+/// A single write operation, borrowed from its [`WriteBatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write<'a> {
+    /// Inserts or overwrites a row.
     Put {
+        /// The column family to write to.
         family: Family,
+        /// The key of the row.
         key: &'a [u8],
+        /// The encoded row.
         value: &'a [u8],
     },
+    /// Deletes a row if it exists.
     Delete {
+        /// The column family to delete from.
         family: Family,
+        /// The key of the row.
         key: &'a [u8],
     },
-    /// Deletes `from <= key < to`.
+    /// Deletes all rows with `from <= key < to`.
     DeleteRange {
+        /// The column family to delete from.
         family: Family,
+        /// The inclusive lower bound.
         from: &'a [u8],
+        /// The exclusive upper bound.
         to: &'a [u8],
     },
 }
@@ -71,9 +84,10 @@ pub enum Write<'a> {
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 const DELETE_RANGE: u8 = 2;
+/// Size of the header of each encoded write: `u8 kind | u8 family | u32 key length | u32 value length`.
 const HEADER_BYTES: usize = 10;
 
-/// Writes that become durable together or not at all, in order.
+/// An ordered list of writes that become durable atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     buf: Vec<u8>,
@@ -81,34 +95,37 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
+    /// Creates an empty batch without allocating.
     #[must_use]
     pub const fn new() -> Self {
         Self { buf: Vec::new(), count: 0 }
     }
 
-    /// An empty batch with room for `bytes` of encoded writes.
+    /// Creates an empty batch with capacity for `bytes` bytes of encoded writes.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { buf: Vec::with_capacity(bytes), count: 0 }
     }
 
+    /// Returns `true` if the batch contains no writes.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Number of writes.
+    /// Returns the number of writes.
     #[must_use]
     pub const fn len(&self) -> u32 {
         self.count
     }
 
-    /// Size of the encoded writes.
+    /// Returns the total size of the encoded writes in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.buf.len()
     }
 
+    /// Appends one write. `a` and `b` are the key and the value, or the two bounds of a range.
     fn push(&mut self, kind: u8, family: Family, a: &[u8], b: &[u8]) {
         self.buf.reserve(HEADER_BYTES + a.len() + b.len());
         self.buf.push(kind);
@@ -120,11 +137,13 @@ impl WriteBatch {
         self.count += 1;
     }
 
+    /// Adds a write that inserts or overwrites the row at `key`.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
         self.push(PUT, family, key, value);
     }
 
-    /// Puts a value that `write` appends in place, so that large values are copied once.
+    /// Adds a put whose value `write` appends directly to the batch's buffer. This avoids a second copy of large
+    /// values.
     pub fn put_with(&mut self, family: Family, key: &[u8], write: impl FnOnce(&mut Vec<u8>)) {
         let at = self.buf.len();
         self.push(PUT, family, key, &[]);
@@ -134,27 +153,30 @@ impl WriteBatch {
         self.buf[at + 6..at + 10].copy_from_slice(&n.to_be_bytes());
     }
 
+    /// Adds a write that deletes the row at `key`.
     pub fn delete(&mut self, family: Family, key: &[u8]) {
         self.push(DELETE, family, key, &[]);
     }
 
+    /// Adds a write that deletes all rows with `from <= key < to`.
     pub fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
         self.push(DELETE_RANGE, family, from, to);
     }
 
-    /// Appends all writes of `other`, keeping its memory for reuse.
+    /// Moves all writes of `other` to the end of this batch. `other` becomes empty and keeps its capacity.
     pub fn append(&mut self, other: &mut Self) {
         self.buf.extend_from_slice(&other.buf);
         self.count += other.count;
         other.clear();
     }
 
+    /// Removes all writes and keeps the buffer's capacity.
     pub fn clear(&mut self) {
         self.buf.clear();
         self.count = 0;
     }
 
-    /// The writes, in the order in which they were added.
+    /// Returns an iterator over the writes in insertion order.
     #[must_use]
     pub fn iter(&self) -> WriteIter<'_> {
         WriteIter { rest: &self.buf }
@@ -169,7 +191,7 @@ impl<'a> IntoIterator for &'a WriteBatch {
     }
 }
 
-/// Iterator over the writes of a batch.
+/// An iterator over the writes of a [`WriteBatch`].
 #[derive(Clone, Debug)]
 pub struct WriteIter<'a> {
     rest: &'a [u8],

@@ -1,12 +1,17 @@
-//! How empty nodes become one cluster, once (docs/operations/cluster.md, "Founding"). It happens before there are shards.
+//! Cluster bootstrap: the one-time protocol that forms a cluster from empty nodes (docs/operations/cluster.md). It runs
+//! before any shard starts.
 //!
-//! Nodes show each other their [`Card`], again and again, and each judges itself by what it is shown. Cards may be lost, doubled or late.
+//! Nodes exchange their [`NodeInfo`] periodically, and each node decides from the received information whether it may
+//! join. The protocol tolerates lost, duplicated and delayed messages.
 //!
-//! 1. The founder gathers the nodes that show up.
-//! 2. A node that sees itself in a complete gathering *pledges* its store to the founder's store, on disk and for good.
-//! 3. When all have pledged, the founder writes the [`ClusterIdentity`]. The others take it from whoever has it.
+//! 1. The bootstrap node lists the nodes that it has discovered.
+//! 2. A node that finds itself in a complete list writes a permanent *join promise* to disk. The promise binds its
+//!    store (data directory) to the store of the bootstrap node.
+//! 3. When all nodes have promised, the bootstrap node writes the [`ClusterIdentity`]. The other nodes copy it from any
+//!    node that has it.
 //!
-//! A store pledges once, and a founder's store writes one charter. So no store is named by two charters, whoever crashes or loses a disk.
+//! A store promises only once, and the store of a bootstrap node writes only one identity. Therefore no store ever
+//! belongs to two cluster identities, even if nodes crash or lose their disks.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,20 +23,23 @@ use wukong_base::map::BTreeMap;
 use wukong_base::mutants::Mutant;
 use wukong_base::time::Instant;
 
-/// A node with its data directory.
+/// A cluster member: a node together with its data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
+    /// The id that the operator assigned with `--node-id`.
     pub node: NodeId,
+    /// The id of the node's data directory.
     pub store: StoreId,
-    /// Where it says that the others reach it: host and port.
+    /// The address that the node advertises to its peers, as `host:port`.
     pub addr: String,
 }
 
-/// What a cluster was founded as.
+/// The id and the members of a cluster, fixed at bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
+    /// The cluster id, chosen by the bootstrap node.
     pub cluster: u128,
-    /// Ascending by node.
+    /// The members, in ascending order of node id.
     pub members: Vec<Member>,
 }
 
@@ -41,28 +49,31 @@ pub struct ClusterIdentity {
 /// [`Member`], must not change. The `rename` attributes keep the names that existing data directories contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapState {
+    /// The data directory has made no join promise and may join any cluster.
     #[default]
     Free,
-    /// To the founder with this store.
+    /// The data directory has promised to join only the cluster of the bootstrap node with this store id.
     #[serde(rename = "Pledged")]
     Promised(StoreId),
+    /// The data directory is a member of this cluster.
     #[serde(rename = "Founded")]
     Bootstrapped(ClusterIdentity),
 }
 
-/// How the operator said who belongs to the cluster.
+/// The cluster membership that the operator configured for a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapPlan {
-    /// These, ascending, this node among them. The first one founds.
+    /// An explicit list of all nodes, including this one, in ascending order (`--peer`). The first one is the bootstrap
+    /// node.
     List(Vec<NodeId>),
-    /// This node founds, as soon as there are so many.
+    /// This node is the bootstrap node and waits until the cluster has this many nodes, including itself (`--nodes`).
     Count(usize),
-    /// The founder knows.
+    /// This node accepts the membership that the bootstrap node defines (`--join`).
     Join,
 }
 
 impl BootstrapPlan {
-    /// The number of nodes, if it tells.
+    /// Returns the planned number of nodes, or `None` for [`BootstrapPlan::Join`].
     #[must_use]
     pub fn size(&self) -> Option<usize> {
         match self {
@@ -81,37 +92,45 @@ impl BootstrapPlan {
     }
 }
 
-/// Values of the settings that must be equal at all nodes, by their keys.
+/// The settings that must be equal on all nodes, as a map from config key to value.
 pub type SharedSettings = BTreeMap<String, String>;
 
-/// The first key whose values differ, and these. A key that only one of two versions knows does not count.
+/// Returns `[key, local value, remote value]` for the first setting that differs.
+///
+/// A key that only one side has is ignored, because the nodes may run different versions.
 pub(crate) fn first_difference(local: &SharedSettings, remote: &SharedSettings) -> Option<[String; 3]> {
     local.iter().find_map(|(key, local_value)| {
         Some([key, local_value, remote.get(key).filter(|other| *other != local_value)?].map(String::clone))
     })
 }
 
-/// All that a node tells of itself.
+/// The information that a node sends to other nodes during bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
+    /// The node id, store id and address of the sender.
     pub member: Member,
+    /// The membership that the operator configured for the sender.
     pub plan: BootstrapPlan,
+    /// The sender's values of the shared settings.
     pub settings: SharedSettings,
+    /// The bootstrap progress of the sender's data directory.
     pub state: BootstrapState,
-    /// Of a founder that has no charter yet: who is there, itself included, ascending by node.
+    /// The nodes that the bootstrap node has discovered, including itself, in ascending order of node id. Empty on
+    /// other nodes and once the cluster identity exists.
     pub discovered: Vec<Member>,
-    /// Its shards run and it is linked with a majority, so a node with other settings gives way to it.
+    /// Whether the sender's shards are running and it is connected to a majority. If so, a starting node whose settings
+    /// differ from the sender's must exit.
     pub running: bool,
 }
 
 impl NodeInfo {
-    /// Of a node that has just started.
+    /// Creates the info of a node that has just started and has not discovered any nodes.
     #[must_use]
     pub const fn new(member: Member, plan: BootstrapPlan, settings: SharedSettings, state: BootstrapState) -> Self {
         Self { member, plan, settings, state, discovered: Vec::new(), running: false }
     }
 
-    /// Whether this is the founder.
+    /// Returns `true` if the plan makes this node the bootstrap node.
     #[must_use]
     pub fn is_bootstrap_node(&self) -> bool {
         match &self.plan {
@@ -121,6 +140,7 @@ impl NodeInfo {
         }
     }
 
+    /// Returns `true` if this bootstrap node has discovered as many nodes as its plan requires.
     fn is_complete(&self) -> bool {
         self.plan.size() == Some(self.discovered.len())
     }
@@ -131,7 +151,9 @@ impl NodeInfo {
         })
     }
 
-    /// Whether this node has a place in that founder's gathering. Both ask this, so they agree.
+    /// Checks that this node may join the cluster that `bootstrap_node` is forming.
+    ///
+    /// The joining node and the bootstrap node both run this check, so they reach the same decision.
     fn check_can_join(&self, bootstrap_node: &Self) -> Result<(), ClusterJoinError> {
         let node = self.member.node;
         match bootstrap_node.discovered.iter().find(|m| m.node == node) {
@@ -147,6 +169,7 @@ impl NodeInfo {
         self.check_settings(bootstrap_node)
     }
 
+    /// Checks that `identity` lists this node with its current store and matches this node's plan.
     fn check_identity(&self, identity: &ClusterIdentity) -> Result<(), ClusterJoinError> {
         match identity.members.iter().find(|m| m.node == self.member.node) {
             None => Err(ClusterJoinError::ClusterFull(identity.members.len())),
@@ -157,41 +180,53 @@ impl NodeInfo {
     }
 }
 
-/// Why this node cannot belong to the cluster. `Display` gives the cause and the remedy.
+/// The reason why this node cannot join the cluster. The `Display` output gives the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterJoinError {
-    /// The cluster has so many nodes without it.
+    /// The cluster has this many nodes, and this node is not one of them.
     ClusterFull(usize),
-    /// That one came first.
+    /// This member has the same node id and was discovered first.
     DuplicateNodeId(Member),
-    /// The charter names that one.
+    /// The cluster identity lists this member, which has this node's id but a different store.
     StoreMismatch(Member),
-    /// This founder was told of other nodes.
+    /// The bootstrap node with this id has a plan that conflicts with this node's plan.
     PlanMismatch(NodeId),
-    /// The charter names these, and the plan others.
+    /// The cluster identity lists these node ids, which do not match this node's plan.
     MembersMismatch(Vec<u16>),
-    /// This node, which the founder needs, has pledged to another founder.
+    /// The bootstrap needs the node with this id, but that node has promised to join a different bootstrap node.
     PromisedElsewhere(NodeId),
+    /// A shared setting differs between this node and another node.
     SettingMismatch {
+        /// The id of the other node.
         node: NodeId,
+        /// The config key of the setting.
         key: String,
+        /// The value on this node.
         local: String,
+        /// The value on the other node.
         remote: String,
     },
-    /// The cluster's slot holds another value under the same revision.
+    /// A shared setting differs from the value that the cluster slot stores for the same settings revision.
     StoredSettingMismatch {
+        /// The config key of the setting.
         key: String,
+        /// The value on this node.
         local: String,
+        /// The value in the cluster slot.
         stored: String,
+        /// The settings revision of both this node and the cluster slot.
         revision: u64,
     },
-    /// It holds this later revision.
+    /// The cluster slot stores this settings revision, which is newer than this node's.
     OldRevision(u64),
-    /// It holds another charter, of this cluster.
+    /// The cluster slot stores a different cluster identity than the `IDENTITY` file. The value is the stored cluster
+    /// id.
     IdentityMismatch(u128),
-    /// It holds a level of features that this version does not know.
+    /// The cluster slot stores a feature level that this version does not support.
     UnsupportedLevel {
+        /// The highest feature level that this version supports.
         supported: u16,
+        /// The feature level that the cluster uses.
         stored: u16,
     },
 }
@@ -201,46 +236,51 @@ impl fmt::Display for ClusterJoinError {
         match self {
             Self::ClusterFull(size) => write!(
                 f,
-                "the cluster has its {size} nodes, and this is one too many: a cluster cannot grow yet. If it is meant to be one of them, \
-                 correct its --node-id."
+                "the cluster is limited to its {size} nodes, and adding nodes is not supported yet. If this node is \
+                 meant to be one of them, correct its --node-id."
             ),
             Self::DuplicateNodeId(Member { node, addr, .. }) => write!(
                 f,
-                "there is a node {node} already, at {addr}. Give each node its own --node-id and an empty data directory. If that one has \
-                 just been stopped, try again in {} s.",
+                "node id {node} is already in use at {addr}. Give each node its own --node-id and an empty data \
+                 directory. If the other node was just stopped, try again in {} s.",
                 limits::BOOTSTRAP_NODE_TIMEOUT.as_secs()
             ),
             Self::StoreMismatch(Member { node, store, .. }) => write!(
                 f,
-                "the cluster was founded with another data directory as node {node} (store {:032x}). Start this node with that directory. \
-                 If it is lost, leave this node off: the others go on while they are a majority, and a node cannot be replaced yet.",
+                "the cluster was bootstrapped with another data directory as node {node} (store {:032x}). Start this \
+                 node with that directory. If the directory is lost, leave this node stopped: replacing a node is not \
+                 supported yet, and the other nodes keep serving as long as they form a majority.",
                 store.0
             ),
             Self::PlanMismatch(node) => write!(
                 f,
-                "node {node} founds the cluster, and was told of other nodes than this one was. Give all nodes the same list (--peer), or \
-                 --nodes to one and --join to the others."
+                "the bootstrap node {node} is configured with a different set of nodes than this node. Give all nodes \
+                 the same --peer list, or start one node with --nodes and the others with --join."
             ),
             Self::MembersMismatch(nodes) => write!(
                 f,
-                "the cluster was founded with the nodes {nodes:?}, and its members cannot change yet. Make --peer or --nodes agree with that."
+                "the cluster was bootstrapped with nodes {nodes:?}, and changing its members is not supported yet. \
+                 Set --peer or --nodes to match these nodes."
             ),
             Self::PromisedElsewhere(node) => write!(
                 f,
-                "node {node} takes part in a founding that another data directory began. Start the founder with that directory. If it is \
-                 lost and no node has ever served, empty the data directories of all nodes and begin again."
+                "node {node} has already promised to join a bootstrap that another data directory started. Start the \
+                 bootstrap node with that directory. If the directory is lost and no node has ever served requests, \
+                 empty the data directories of all nodes and start again."
             ),
             Self::SettingMismatch { node, key, local, remote } => write!(
                 f,
-                "{key} must be equal at all nodes, but is {local} here and {remote} at node {node}. Correct it; to change it for the \
-                 cluster, stop all nodes first, and raise --settings-revision."
+                "{key} must be equal on all nodes, but is {local} on this node and {remote} on node {node}. Correct \
+                 the setting. To change it for the whole cluster, stop all nodes first and increase \
+                 --settings-revision."
             ),
             Self::StoredSettingMismatch { key, local, stored, revision } => write!(
                 f,
-                "{key} is {local} here, but the cluster has stored {stored}. Correct it{}; to change it for the cluster, stop all nodes and \
-                 start them with the new value and --settings-revision {}.",
+                "{key} is {local} on this node, but the cluster has stored {stored}. Correct the setting{}. To change \
+                 it for the whole cluster, stop all nodes and start them with the new value and \
+                 --settings-revision {}.",
                 if local.contains("fingerprint") {
-                    " or the cluster secret, on which a fingerprint depends"
+                    " or the cluster secret, from which the fingerprint is derived"
                 } else {
                     ""
                 },
@@ -248,21 +288,24 @@ impl fmt::Display for ClusterJoinError {
             ),
             Self::OldRevision(stored) => write!(
                 f,
-                "the settings of the cluster have been revised. Give this node those of the others, and --settings-revision {stored}."
+                "the cluster's settings have been revised. Start this node with the same settings as the other nodes \
+                 and with --settings-revision {stored}."
             ),
             Self::IdentityMismatch(cluster) => write!(
                 f,
-                "the database belongs to cluster {cluster:032x}, and the file IDENTITY beside it names another cluster or other members. \
-                 Start this node with its own data directory, whole."
+                "the database belongs to cluster {cluster:032x}, but the IDENTITY file in the data directory lists a \
+                 different cluster or different members. Start this node with its own, complete data directory."
             ),
             Self::UnsupportedLevel { supported, stored } => write!(
                 f,
-                "the cluster uses features of level {stored}, and this version knows level {supported}. Start this node with a newer version."
+                "the cluster uses feature level {stored}, but this version supports only level {supported}. Start \
+                 this node with a newer version."
             ),
         }
     }
 }
 
+/// The bootstrap node's view of another node that it has discovered.
 #[derive(Clone, Debug)]
 struct JoiningNode {
     member: Member,
@@ -270,21 +313,27 @@ struct JoiningNode {
     last_seen: Instant,
 }
 
-/// One process's part. See the module.
+/// The bootstrap state machine of one process.
+///
+/// The caller sends [`Self::info`] to the other nodes and passes their infos to [`Self::on_node_info`] until
+/// [`Self::identity`] returns the cluster identity.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     info: NodeInfo,
-    /// The id that the cluster gets if this node founds it.
+    /// The cluster id to use if this node is the bootstrap node.
     cluster: u128,
     joining_nodes: BTreeMap<NodeId, JoiningNode>,
-    /// The planted bug of this run.
+    /// The mutant that a test has enabled, if any.
     #[cfg(feature = "mutants")]
     pub mutant: Option<Mutant>,
 }
 
 impl Bootstrap {
+    /// Creates the state machine. `cluster` becomes the cluster id if this node bootstraps the cluster.
+    ///
     /// # Errors
-    /// The plan does not go with what the data directory keeps.
+    ///
+    /// Returns an error if `info` conflicts with the bootstrap state that is stored in the data directory.
     pub fn new(info: NodeInfo, cluster: u128) -> Result<Self, ClusterJoinError> {
         match &info.state {
             BootstrapState::Bootstrapped(identity) => info.check_identity(identity)?,
@@ -304,19 +353,20 @@ impl Bootstrap {
         Ok(bootstrap)
     }
 
-    /// What to show to the others.
+    /// Returns the info to send to the other nodes.
     #[must_use]
     pub const fn info(&self) -> &NodeInfo {
         &self.info
     }
 
-    /// With it, shards may be made.
+    /// Returns the cluster identity, or `None` while the bootstrap is incomplete. Shards must not start without it.
     #[must_use]
     pub const fn identity(&self) -> Option<&ClusterIdentity> {
         if let BootstrapState::Bootstrapped(identity) = &self.info.state { Some(identity) } else { None }
     }
 
-    /// Time has passed: who has not been heard for long leaves its place to others.
+    /// Removes the joining nodes that were last seen at least [`limits::BOOTSTRAP_NODE_TIMEOUT`] ago, so that other
+    /// nodes can replace them, and rebuilds [`NodeInfo::discovered`].
     pub fn tick(&mut self, now: Instant) {
         self.joining_nodes.retain(|_, node| now < node.last_seen + limits::BOOTSTRAP_NODE_TIMEOUT);
         self.info.discovered.clear();
@@ -328,10 +378,14 @@ impl Bootstrap {
         }
     }
 
-    /// Another node has shown its card. A standing that is returned has to be on disk before this machine is used again.
+    /// Handles the info received from another node.
+    ///
+    /// Returns the new bootstrap state if it changed. The caller must write that state durably to disk before it uses
+    /// this state machine again.
     ///
     /// # Errors
-    /// This node has to end.
+    ///
+    /// Returns an error if this node cannot join the cluster. The process must then exit.
     pub fn on_node_info(
         &mut self,
         now: Instant,
@@ -352,7 +406,7 @@ impl Bootstrap {
                 self.info.check_settings(other)?;
                 Some(other.state.clone())
             }
-            // Of two founders the one with the higher id gives way.
+            // If both are bootstrap nodes, the one with the higher id yields. It fails in `try_promise`.
             _ if other.is_bootstrap_node()
                 && !(self.info.is_bootstrap_node() && self.info.member.node < other.member.node) =>
             {
@@ -367,7 +421,10 @@ impl Bootstrap {
         Ok(Some(&self.info.state))
     }
 
-    /// Not before all are there: until then the operator may begin again with any node.
+    /// Returns the join promise to store, if this node can make one now.
+    ///
+    /// A node promises only after the bootstrap node has discovered all nodes. Until then, the operator can restart the
+    /// bootstrap with any node.
     fn try_promise(&self, bootstrap_node: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
         let promise = bootstrap_node.is_complete().then_some(BootstrapState::Promised(bootstrap_node.member.store));
         match self.info.state {
@@ -379,6 +436,7 @@ impl Bootstrap {
         }
     }
 
+    /// Records `other` on the bootstrap node. Returns the `Bootstrapped` state once all planned nodes have promised.
     fn add_joining_node(&mut self, now: Instant, other: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
         if other.check_can_join(&self.info).is_err() {
             return Ok(None);

@@ -1,4 +1,7 @@
-//! The state of the cluster: the one row of the slot that no key hashes to (cluster-and-raft 4.22).
+//! The cluster state: the cluster identity, the shared settings and the feature level.
+//!
+//! The state is the only row of the cluster slot, which is a special slot that no key hashes to (cluster-and-raft
+//! 4.22).
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_bytes32, put_replica, put_u64};
@@ -7,46 +10,52 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The highest level of features that this version knows (cluster-and-raft 4.26).
+/// The highest feature level that this version supports (cluster-and-raft 4.26).
 pub const FEATURE_LEVEL: u16 = 1;
 
-/// What a cluster has stored of itself, or what a node was started with.
+/// The cluster-wide configuration, either as stored in the cluster slot or as a node was started with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
-    /// The level of features in use; of a node, the highest that it knows.
+    /// In the stored state, the feature level in use. In a node's state, the highest level that the node supports.
     pub level: u16,
+    /// The cluster id and the members.
     pub identity: ClusterIdentity,
-    /// The operator raises it to change the settings.
+    /// The settings revision. The operator increases it with `--settings-revision` to change `settings`.
     pub revision: u64,
+    /// The settings that must be equal on all nodes.
     pub settings: SharedSettings,
 }
 
 impl ClusterState {
-    /// Of a node of this version.
+    /// Creates the state of a node that supports [`FEATURE_LEVEL`].
     #[must_use]
     pub const fn new(identity: ClusterIdentity, revision: u64, settings: SharedSettings) -> Self {
         Self { level: FEATURE_LEVEL, identity, revision, settings }
     }
 
-    /// Addresses do not count: a node may move.
+    /// Compares the cluster ids and the members. Addresses are ignored, because a node's address may change.
     fn has_same_identity(&self, other: &Self) -> bool {
         let (own, other, replica) = (&self.identity, &other.identity, |m: &Member| (m.node, m.store));
         own.cluster == other.cluster && own.members.iter().map(replica).eq(other.members.iter().map(replica))
     }
 
-    /// What is stored after a leader has proposed this. None: nothing changes.
+    /// Returns the state to store when a leader proposes `self`, or `None` if `stored` stays unchanged.
     #[must_use]
     pub fn apply_to(&self, stored: Option<&Self>) -> Option<Self> {
         let Some(stored) = stored else { return Some(self.clone()) };
         let is_newer = self.has_same_identity(stored) && self.level >= stored.level && self.revision > stored.revision;
-        // That the leader knows a higher level says nothing of the others.
+        // Keep the stored level. The other nodes may not support the leader's higher level.
         is_newer.then(|| Self { level: stored.level, ..self.clone() })
     }
 
-    /// Whether a node that was started with this may serve. False: not until its revision is stored.
+    /// Checks whether a node that was started with `self` may serve requests.
+    ///
+    /// Returns `Ok(false)` if the node must wait until its newer settings revision is stored.
     ///
     /// # Errors
-    /// It never may. Revision and level only rise, so a replica that is behind refuses no node that the leader would admit.
+    ///
+    /// Returns an error if the node can never serve with this configuration. The stored revision and level only
+    /// increase, so a lagging replica never rejects a node that the leader would accept.
     pub fn check(&self, stored: &Self) -> Result<bool, ClusterJoinError> {
         let revision = stored.revision;
         if self.level < stored.level {
@@ -75,7 +84,8 @@ fn get_member(r: &mut RowReader) -> Result<Member, CorruptRow> {
 }
 
 impl RowFormat for ClusterState {
-    // Later levels add rows beside this one: an older version has to be able to read that it is too old.
+    // Higher feature levels must add new rows and keep this format, so that an older version can still read the level
+    // and detect that it is too old.
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {

@@ -1,4 +1,8 @@
-//! Rows of message events (semantics 7): of a message what became of its lanes, and who sent it.
+//! Rows for message events (semantics 7).
+//!
+//! An event updates a message after it was sent, for example by streaming text into it. The events of a message are
+//! grouped into *lanes* by their `event_key`. [`MessageEvents`] stores the state of each lane, and [`StreamSession`]
+//! stores the sender of the message.
 
 use super::lists::{get_uids, put_uids};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
@@ -8,29 +12,33 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
 use wukong_proto::Text;
 
-/// Where a lane is. Numbers are stored.
+/// The status of a lane. The discriminants are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum LaneStatus {
-    /// It was only ever told of, by snapshots or by events of the application's own.
+    /// The lane has received only snapshots or application-defined events, and no delta.
     #[default]
     Unopened,
+    /// The lane has received a delta and has not ended.
     Open,
+    /// The lane ended normally.
     Closed,
+    /// The lane ended with an error.
     Error,
+    /// The producer cancelled the lane.
     Cancelled,
 }
 
 impl LaneStatus {
     pub(super) const ALL: [Self; 5] = [Self::Unopened, Self::Open, Self::Closed, Self::Error, Self::Cancelled];
 
-    /// Nothing changes it any more.
+    /// Returns `true` if the lane has ended, so that no event can change it.
     #[must_use]
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Closed | Self::Error | Self::Cancelled)
     }
 
-    /// As http-api 5 writes it.
+    /// Returns the name of the status in the HTTP API (http-api 5).
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -43,61 +51,76 @@ impl LaneStatus {
     }
 }
 
-/// A lane, as its last event left it.
+/// The state of a lane after its most recent event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lane {
+    /// The `event_key` that identifies the lane within its message.
     pub key: Text,
+    /// Whether the lane is open, or how it ended.
     pub status: LaneStatus,
-    /// Deltas were accepted since `snapshot` was written: what they add up to is in the memory of the slot's leader only.
+    /// Whether deltas were accepted after `snapshot` was written. Their accumulated content exists only in the memory
+    /// of the slot leader.
     pub has_unsaved_deltas: bool,
-    /// Seq of its last event; 0: there were only deltas.
+    /// The seq of the last stored event, or 0 if the lane has received only deltas.
     pub seq: u64,
+    /// The producer's id of the last stored event.
     pub event_id: Text,
+    /// The type of the last stored event, such as `stream.close`.
     pub event_type: Text,
+    /// The `visibility` field of the last stored event.
     pub visibility: Text,
-    /// ms, as the producer says, or when it was proposed.
+    /// The time of the last stored event in Unix milliseconds, as given by the producer. Defaults to the time when the
+    /// server accepted the event.
     pub occurred_at: i64,
+    /// The reason code of the event that ended the lane. 0 if the lane has not ended.
     pub end_reason: u8,
+    /// The error message of the event that ended the lane. Empty if there is none.
     pub error: Text,
-    /// JSON text; empty: there is none.
+    /// The stored content of the lane as JSON text. Empty if there is no snapshot.
     pub snapshot: Bytes,
 }
 
-/// An event that was applied.
+/// A recently applied event, stored to detect duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedEvent {
-    /// Place of its lane.
+    /// The index of the event's lane in [`MessageEvents::lanes`].
     pub lane: u8,
+    /// The producer's `event_id`.
     pub id: Text,
+    /// The seq that was assigned to the event.
     pub seq: u64,
 }
 
-/// What became of the lanes of a message.
+/// The state of all lanes of one message. The row is keyed by channel and `client_msg_no`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageEvents {
-    /// Seq of the last event; lanes share the counter.
+    /// The seq of the last event. All lanes share this counter.
     pub last_seq: u64,
-    /// In the order in which they began.
+    /// The lanes, in creation order.
     pub lanes: Vec<Lane>,
-    /// The last ones, oldest first: repeated, they change nothing.
+    /// The most recently applied events, oldest first. A duplicate of one of these events has no effect.
     pub applied: Vec<AppliedEvent>,
-    /// The id of their message if that has an audience, else 0. Anybody can send another one under its number, and is not shown these.
+    /// The id of the message if it has an audience, otherwise 0.
+    ///
+    /// Any user can send another message with the same `client_msg_no`. This id prevents the events from being shown
+    /// with that other message.
     pub restricted_message_id: u64,
 }
 
 impl MessageEvents {
-    /// Whether they may be shown with this message, which has their number.
+    /// Returns `true` if these events may be shown with `message_id`, a message that has the same `client_msg_no`.
     #[must_use]
     pub const fn belong_to(&self, message_id: i64) -> bool {
         self.restricted_message_id == 0 || self.restricted_message_id == message_id as u64
     }
 
+    /// Returns the lane with the given `event_key`, if it exists.
     #[must_use]
     pub fn lane(&self, key: &str) -> Option<&Lane> {
         self.lanes.iter().find(|l| *l.key == *key)
     }
 
-    /// Bytes of the snapshots.
+    /// Returns the total size of the snapshots of all lanes in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.lanes.iter().map(|l| l.snapshot.len()).sum()
@@ -108,7 +131,7 @@ impl RowFormat for MessageEvents {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
-        assert!(self.lanes.len() <= usize::from(u8::MAX), "more lanes than a row may hold");
+        assert!(self.lanes.len() <= usize::from(u8::MAX), "too many lanes for one row (maximum 255)");
         put_u64(self.last_seq, out);
         out.push(self.lanes.len() as u8);
         for l in &self.lanes {
@@ -162,25 +185,35 @@ impl RowFormat for MessageEvents {
     }
 }
 
-/// Who sent a message that events follow. The key names the channel as they do, so that they are found by whoever does not name them.
+/// The sender and the id of a message that can receive events.
+///
+/// The row's key contains the channel id as the sender wrote it, so an event request that omits `from_uid` can still
+/// find the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSession {
+    /// The uid of the sender of the message.
     pub from_uid: Text,
+    /// The id of the message that the events belong to.
     pub message_id: i64,
-    /// Who is told of its events beside its sender, sorted. Empty: everybody in the channel.
+    /// The users, besides the sender, who receive the events, sorted. Empty means all channel members.
     pub audience: Vec<Text>,
+    /// The fields that an event must specify to identify this message.
     pub required_match: RequiredMatch,
 }
 
-/// What tells the events of a message from those of a later one that has its number and other readers. Numbers are stored.
+/// The fields that an event must specify when a later message has the same `client_msg_no` but possibly different
+/// viewers.
+///
+/// The discriminants are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RequiredMatch {
-    /// There is no such message.
+    /// There is no conflicting message, so the event needs no further fields.
     #[default]
     Nothing,
+    /// Another user sent the conflicting message. The event must specify `from_uid` or `message_id`.
     SenderOrId,
-    /// Both are of one sender.
+    /// Both messages have the same sender. The event must specify `message_id`.
     Id,
 }
 
@@ -190,19 +223,22 @@ impl RequiredMatch {
     }
 }
 
-/// The answer to an event that could reach the readers of another message.
+/// The error for an event that could reach the viewers of another message with the same `client_msg_no`.
 pub const CLIENT_MSG_NO_IN_USE: Refusal = Refusal::invalid(
     "with subscribers, only the first message of a client_msg_no takes events: \
      name its from_uid and message_id, or send yours again with a client_msg_no of its own",
 );
 
 impl StreamSession {
-    /// No message with an audience has its number.
+    /// Returns `true` if no message with this `client_msg_no` has an audience.
     fn is_public(&self) -> bool {
         self.audience.is_empty() && self.required_match == RequiredMatch::Nothing
     }
 
-    /// The session once `later` was sent under its number. Lanes go by the number, so where readers differ the first message keeps them.
+    /// Returns the session to store after `later` was sent with the same `client_msg_no`.
+    ///
+    /// `later` replaces this session if both are public. Otherwise the first message keeps its lanes, because lanes are
+    /// keyed by `client_msg_no` and the two messages may have different viewers.
     pub(crate) fn merge(self, later: &Self) -> Self {
         if self.is_public() && later.is_public() {
             return later.clone();
@@ -217,7 +253,9 @@ impl StreamSession {
         Self { required_match: required_match.max(self.required_match), ..self }
     }
 
-    /// Whether an event that says this of its message may be added. Empty and 0 say nothing.
+    /// Returns `true` if an event with this `from_uid` and `message_id` may be added to the message.
+    ///
+    /// An empty `from_uid` or a `message_id` of 0 means that the event does not specify that field.
     pub fn accepts_event(&self, from_uid: &Text, message_id: i64) -> bool {
         let (by_sender, by_id) = (*from_uid == self.from_uid, message_id == self.message_id);
         let is_match = match self.required_match {

@@ -1,4 +1,7 @@
-//! Rows that say what is owed to receivers (docs/guide/hooks.md). They are tables of the slots, so whoever leads a slot next has them.
+//! Rows that track pending hook deliveries (docs/guide/hooks.md).
+//!
+//! A *feed* is one kind of event for one receiver, such as stored messages for the webhook. The rows belong to the
+//! replicated slot tables, so a new slot leader continues the deliveries of the previous one.
 
 use super::events::LaneStatus;
 use super::lists::{get_uids, put_uids};
@@ -10,81 +13,112 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardAddr};
 use wukong_proto::Text;
 
-/// Items that are owed to one feed, in order: those of the places `told + 1` to `owed`.
+/// An ordered range of items that are pending for one feed: the positions `delivered_to + 1..=pending_to`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HookTask {
+    /// The receiver and the kind of the items.
     pub feed: Feed,
+    /// The position just before the first pending item.
     pub delivered_to: u64,
+    /// The position of the last pending item. Always greater than `delivered_to`.
     pub pending_to: u64,
-    /// Steady milliseconds. No horizon begins before this.
+    /// The time when the task was enqueued, in steady clock milliseconds. The max retry age of an item never counts
+    /// from an earlier time.
     pub since_ms: u64,
+    /// The items that the positions refer to.
     pub subject: TaskSubject,
 }
 
-/// What the places of a debt stand for.
+/// The items that the positions of a [`HookTask`] refer to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskSubject {
-    /// Seqs of this log; generation 0 is whichever the channel has. `absent`, of an `Offline` feed: who was not online for them.
-    Log { channel: ChannelKey, generation: u64, offline: Vec<OfflineRecipient> },
-    /// One line for each place.
-    Status { uid: Text, lines: Vec<StatusLine> },
-    /// Its only place.
+    /// Messages in a channel log. Each position is a message seq.
+    Log {
+        /// The channel that owns the log.
+        channel: ChannelKey,
+        /// The generation of the log. 0 means the channel's current generation.
+        generation: u64,
+        /// The recipients who were offline for these messages. Used only by `Offline` feeds.
+        offline: Vec<OfflineRecipient>,
+    },
+    /// Changes of one user's online status.
+    Status {
+        /// The user whose status changed.
+        uid: Text,
+        /// One line per pending position, oldest first.
+        lines: Vec<StatusLine>,
+    },
+    /// The end of a lane. The task has exactly one position.
     Stream(Box<EndedStream>),
 }
 
-/// A recipient who does not count as online.
+/// A recipient of a message who is considered offline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OfflineRecipient {
+    /// The uid of the recipient.
     pub uid: Text,
-    /// Device flags of the connections that they have all the same, ascending, each once.
+    /// The device flags of any connections that the user has despite being considered offline, sorted and without
+    /// duplicates.
     pub devices: Vec<u8>,
 }
 
-/// A connection came or went (semantics 3.5).
+/// An online status event: a connection went online or offline (semantics 3.5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusLine {
+    /// The connection whose status changed.
     pub conn: ConnRef,
+    /// The device flag of the connection: 0 for app, 1 for web, 2 for PC.
     pub device_flag: u8,
+    /// `true` if the connection logged in, `false` if it closed.
     pub online: bool,
-    /// Connections after the change: of that flag, and of the user.
+    /// The number of the user's connections with `device_flag` after the change.
     pub device_online_count: u8,
+    /// The total number of the user's connections after the change.
     pub total_online_count: u8,
 }
 
-/// A lane of a message that has come to its end.
+/// A message lane that has ended, as reported to `Stream` feeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedStream {
-    /// Stored form.
+    /// The channel of the message, in its stored form rather than the form that clients use.
     pub channel: ChannelKey,
+    /// The uid of the sender of the message.
     pub from_uid: Text,
+    /// The id of the message that the lane belongs to.
     pub message_id: i64,
-    /// Who may see the message beside its sender, sorted. Empty: everybody in the channel.
+    /// The users, besides the sender, who may see the message, sorted. Empty means all channel members.
     pub audience: Vec<Text>,
+    /// The id that the sender gave the message.
     pub client_msg_no: Text,
+    /// The key of the lane.
     pub event_key: Text,
+    /// The terminal status of the lane.
     pub status: LaneStatus,
-    /// JSON: what its deltas added up to, as `/message/eventsync` has it. May be empty.
+    /// The accumulated content of the lane as JSON, in the form that `/message/eventsync` returns. May be empty.
     pub snapshot: Bytes,
 }
 
-/// What is not tried any more until an operator says so.
+/// Hook items whose delivery was abandoned. They are stored until an operator retries or drops them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
+    /// The abandoned items.
     pub task: HookTask,
+    /// The reason why the delivery was abandoned.
     pub cause: DeadLetterCause,
-    /// Wall time, milliseconds.
+    /// The time when the delivery was abandoned, in Unix milliseconds.
     pub at_ms: u64,
-    /// How the last try ended.
+    /// The error of the last delivery attempt.
     pub error: Text,
 }
 
-/// Why something became a dead letter.
+/// The reason why hook items became a dead letter. The discriminants are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeadLetterCause {
-    /// It failed alone again and again, while the receiver accepted other things.
+    /// The item failed repeatedly when sent on its own, while the receiver accepted other items.
     Rejected,
+    /// The delivery still failed after the item had reached the max retry age.
     MaxRetryAge,
-    /// The message is damaged on disk.
+    /// The message is corrupt on disk.
     Unreadable,
 }
 
@@ -96,30 +130,35 @@ impl DeadLetterCause {
     }
 }
 
-/// How far a channel's log was ever owed to a feed. What is handed on again after a crash is not owed again.
+/// The highest seq of a channel log that was ever enqueued for a feed.
+///
+/// The cursor prevents messages that are redelivered after a crash from being enqueued twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeedCursor {
+    /// The generation of the log that `seq` refers to.
     pub generation: u64,
+    /// The highest enqueued seq.
     pub seq: u64,
 }
 
-/// The connections of a user that a feed was told of, or will be, and whose end it was not.
+/// The connections of a user for which an online event, but no offline event, has been enqueued for a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportedConns {
-    /// Of the slot's leader that had them: they end with it, unless the next one finds them.
+    /// The epoch of the slot leader that tracked these connections. In a later epoch they are reported as offline,
+    /// unless the new leader finds them still connected.
     pub epoch: Epoch,
-    /// With their device flags.
+    /// The connections with their device flags.
     pub conns: Vec<(ConnRef, u8)>,
 }
 
 impl HookTask {
-    /// Places that are owed.
+    /// Returns the number of pending items.
     #[must_use]
     pub const fn remaining(&self) -> u64 {
         self.pending_to - self.delivered_to
     }
 
-    /// Of its row, about.
+    /// Returns the approximate size of the task's row in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         64 + match &self.subject {
@@ -131,7 +170,7 @@ impl HookTask {
         }
     }
 
-    /// What it has of the places `after + 1` to `upto`.
+    /// Returns the part of the task in the positions `after + 1..=up_to`, or `None` if that part is empty.
     #[must_use]
     pub fn slice(mut self, after: u64, up_to: u64) -> Option<Self> {
         let (delivered_to, pending_to) = (after.max(self.delivered_to), up_to.min(self.pending_to));
@@ -147,7 +186,7 @@ impl HookTask {
 }
 
 impl EndedStream {
-    /// Of what can be long in it.
+    /// Returns the size of the snapshot and the audience in bytes. The other fields are small and are not counted.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.snapshot.len() + self.audience.iter().map(|uid| size_of::<Text>() + uid.len()).sum::<usize>()
@@ -155,7 +194,7 @@ impl EndedStream {
 }
 
 impl OfflineRecipient {
-    /// In memory, which is more than on disk.
+    /// Returns the approximate size in memory in bytes, which is larger than the encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
         56 + self.uid.len() + self.devices.len()
@@ -171,10 +210,13 @@ fn get_feed(r: &mut RowReader) -> Result<Feed, CorruptRow> {
     Ok(Feed { to: Receiver(r.u16()?), kind: *FeedKind::ALL.get(usize::from(r.u8()?)).ok_or(CorruptRow)? })
 }
 
-/// Stands before an address. Older rows have the number of a shard in its place, and are written again as they were.
+/// The tag byte that precedes a full `u64` shard address.
+///
+/// Older rows have a one-byte shard number in place of the tag. That form is still used for small addresses, so such
+/// rows re-encode to the same bytes.
 const SHARD_ADDR_TAG: u8 = 0xff;
 
-/// A connection and its device flag.
+/// Appends a connection and its device flag.
 pub(crate) fn put_conn((conn, flag): &(ConnRef, u8), out: &mut Vec<u8>) {
     match u8::try_from(conn.shard.0) {
         Ok(number) if number < SHARD_ADDR_TAG => out.push(number),
@@ -195,7 +237,7 @@ pub(crate) fn get_conn(r: &mut RowReader) -> Result<(ConnRef, u8), CorruptRow> {
     Ok((ConnRef { shard: ShardAddr(shard), id: ConnId(r.u64()?) }, r.u8()?))
 }
 
-/// Appends `u32 count | each`.
+/// Appends `u32 count | items`.
 pub(crate) fn put_vec<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
     out.extend_from_slice(&(items.len() as u32).to_be_bytes());
     items.iter().for_each(|item| put(item, out));
@@ -286,7 +328,7 @@ impl RowFormat for HookTask {
             TaskSubject::Status { lines, .. } => Some(lines.len() as u64),
             TaskSubject::Stream(_) => Some(1),
         };
-        // Nothing counts so far, so adding to a place never overflows.
+        // Real positions never reach 2^63. The bound ensures that adding to a position cannot overflow.
         let is_valid = delivered_to < pending_to
             && pending_to < 1 << 63
             && item_count.is_none_or(|n| n == pending_to - delivered_to);

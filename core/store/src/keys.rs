@@ -1,5 +1,8 @@
-//! Key layouts (docs/internals/storage.md). Every slot-owned key begins with the slot, big endian, so that a slot
-//! is a range of each column family; integers are big endian so that byte order is numeric order.
+//! Functions that build and parse storage keys. docs/internals/storage.md lists the layouts.
+//!
+//! Every key that belongs to a slot starts with the slot id, so a slot is one contiguous range in each column family.
+//! Integers are big-endian, so byte order equals numeric order. Ranges are returned as `(from, to)`, where `to` is
+//! exclusive.
 
 pub mod hook;
 
@@ -9,69 +12,95 @@ use bytes::{BufMut, Bytes, BytesMut};
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, ShardId, SlotId};
 use wukong_proto::Text;
 
-/// The pseudo slot of rows that belong to the node, not to a slot.
+/// The pseudo slot id for rows that belong to the node rather than to a slot.
 pub const NODE_SLOT: SlotId = SlotId(u16::MAX);
 
-/// Tables within a family: the byte after the slot.
+/// Table ids: the key byte that follows the slot id.
+///
+/// An id is unique only within its column family. The comment of each constant starts with the name of that family.
 pub mod table {
-    /// `meta`: what the slot machine has applied.
+    /// `meta`: the index of the last entry that the slot's state machine applied.
     pub const APPLIED: u8 = 0x01;
+    /// `meta`: the token and level of each device of a user.
     pub const DEVICE: u8 = 0x10;
+    /// `meta`: the leader and replicas of each channel.
     pub const ASSIGNMENT: u8 = 0x20;
+    /// `meta`: the internal flags of each channel.
     pub const CHANNEL_META: u8 = 0x21;
-    /// A channel's record, and its lists in the order of `List`.
+    /// `meta`: the flags and list heads of each channel.
     pub const RECORD: u8 = 0x22;
+    /// `meta`: the entries of member lists.
     pub const MEMBERS: u8 = 0x23;
+    /// `meta`: the entries of deny lists.
     pub const DENIED: u8 = 0x24;
+    /// `meta`: the entries of allow lists.
     pub const ALLOWED: u8 = 0x25;
-    /// Membership rows owed to users.
+    /// `meta`: pending updates of membership rows in the users' slots.
     pub const OUTBOX: u8 = 0x26;
-    /// Slot 0: system accounts.
+    /// `meta`: the system accounts. Only slot 0 has this table.
     pub const SYSTEM: u8 = 0x27;
-    /// Lists that another one took the place of, and whose rows are on their way out.
+    /// `meta`: replaced lists whose entries are being deleted.
     pub const OBSOLETE_LIST: u8 = 0x28;
-    /// What became of the lanes of a message.
+    /// `meta`: the state of the lanes of each message that has events.
     pub const EVENTS: u8 = 0x29;
-    /// Who sent a message that events follow, in the slot of the channel as its sender names it.
+    /// `meta`: the sender of each message that can receive events. The channel id that the sender used selects the
+    /// slot.
     pub const STREAM: u8 = 0x2a;
-    /// Which messages of a log are deleted; rules of retention.
+    /// `meta`: the deleted messages of each channel log.
     pub const DELETIONS: u8 = 0x2b;
+    /// `meta`: the retention rules of channels and channel types, and the global rule.
     pub const RETENTION_RULE: u8 = 0x2c;
+    /// `meta`: the membership and read position of each user in each channel.
     pub const MEMBERSHIP: u8 = 0x30;
+    /// `meta`: the seq up to which each user has acknowledged the command messages of each channel.
     pub const COMMAND_CURSOR: u8 = 0x31;
+    /// `meta`: the command messages that the last sync returned to each user.
     pub const UNACKED_COMMANDS: u8 = 0x32;
-    /// Which connections have been in all registries of the slot.
+    /// `meta`: the presence watermarks of the slot.
     pub const PRESENCE_WATERMARKS: u8 = 0x33;
-    /// What is owed to receivers, how far logs ever were, dead letters, and connections that were reported.
+    /// `meta`: pending hook deliveries.
     pub const HOOK_TASK: u8 = 0x40;
+    /// `meta`: the highest seq of each channel that was enqueued for each feed.
     pub const FEED_CURSOR: u8 = 0x41;
+    /// `meta`: abandoned hook deliveries.
     pub const DEAD_LETTER: u8 = 0x42;
+    /// `meta`: the connections of each user that were reported as online to each feed.
     pub const REPORTED_CONNS: u8 = 0x43;
-    /// The cluster's slot: the state of the cluster.
+    /// `meta`: the cluster state. Only the cluster slot has this table.
     pub const CLUSTER: u8 = 0x50;
-    /// `raft`: rows of slot groups and of channel replicas.
+    /// `raft`: the hard state of the slot's Raft group.
     pub const HARD_STATE: u8 = 0x01;
+    /// `raft`: the epoch markers of the slot log.
     pub const EPOCH_MARKER: u8 = 0x02;
+    /// `raft`: the entries of the slot log.
     pub const ENTRY: u8 = 0x03;
+    /// `raft`: the last known commit index and the start position of the slot log.
     pub const COMMIT_HINT: u8 = 0x04;
+    /// `raft`: the counter from which this replica allocates channel numbers.
     pub const NEXT_CHANNEL_NO: u8 = 0x05;
-    /// A snapshot that came in whole, and its rows: keys of `meta` with this byte between the slot and the rest.
+    /// `raft`: the marker that a received snapshot is completely staged.
     pub const SNAPSHOT: u8 = 0x06;
+    /// `raft`: the rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
     pub const SNAPSHOT_ROW: u8 = 0x07;
+    /// `raft`: the head row of each channel replica.
     pub const HEAD: u8 = 0x10;
+    /// `raft`: markers for channels whose head row may be behind their log.
     pub const DIRTY: u8 = 0x11;
-    /// Numbers whose rows are on their way out.
+    /// `raft`: the channel numbers of logs whose rows are being deleted.
     pub const OBSOLETE_LOG: u8 = 0x12;
-    /// Which deleted messages of a log have no rows here any more.
+    /// `raft`: the deleted messages of each log whose rows this replica has already removed.
     pub const PRUNED: u8 = 0x13;
-    /// `raft`, node slot: reserved message ids of one shard.
+    /// `raft`, node slot: the end of the reserved message ids of each shard.
     pub const ID_BLOCK: u8 = 0x20;
-    /// `raft`, node slot: the steady time of the process.
+    /// `raft`, node slot: the steady clock of the process.
     pub const STEADY_TIME: u8 = 0x21;
-    /// `index`.
+    /// `index`: maps a channel, a `client_msg_no` and a sender to a message.
     pub const DEDUP: u8 = 0x01;
+    /// `index`: maps a message id to a channel number and a seq.
     pub const MESSAGE_ID: u8 = 0x02;
+    /// `index`: the seq of each sender's last message in each channel.
     pub const SENDER: u8 = 0x03;
+    /// `index`: the viewers of each message that has an audience.
     pub const AUDIENCE: u8 = 0x04;
 }
 
@@ -84,8 +113,8 @@ fn prefix(slot: SlotId, table: u8, extra_capacity: usize) -> BytesMut {
 
 fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
     let s = s.as_ref();
-    // Ids are bounded far below this by limits.rs; a longer one is our own error.
-    assert!(s.len() <= usize::from(u16::MAX), "key part longer than 64 KiB");
+    // The `limits` module bounds ids far below this length, so a longer id is a bug.
+    assert!(s.len() <= usize::from(u16::MAX), "key component is longer than 64 KiB");
     k.put_u16(s.len() as u16);
     k.put_slice(s);
 }
@@ -97,19 +126,21 @@ fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
     k.freeze()
 }
 
-/// A slot's row without further key parts (`APPLIED`, `HARD_STATE`, `COMMIT_HINT`, `NEXT_CHANNEL_NO`).
+/// Returns the key of a table that has one row per slot, such as [`table::APPLIED`] or [`table::HARD_STATE`].
+///
+/// For any other table, this is the inclusive lower bound of its keys.
 #[must_use]
 pub fn singleton(slot: SlotId, table: u8) -> Bytes {
     prefix(slot, table, 0).freeze()
 }
 
-/// First key after the whole of a slot's table.
+/// Returns the exclusive upper bound of the keys of `table` in `slot`.
 #[must_use]
 pub fn table_end(slot: SlotId, table: u8) -> Bytes {
     prefix(slot, table + 1, 0).freeze()
 }
 
-/// The first key after `key`.
+/// Returns the smallest key that is greater than `key`.
 #[must_use]
 pub fn after(key: &Bytes) -> Bytes {
     let mut k = BytesMut::with_capacity(key.len() + 1);
@@ -118,13 +149,15 @@ pub fn after(key: &Bytes) -> Bytes {
     k.freeze()
 }
 
-/// The range of everything that a slot's machine applied, [`table::APPLIED`] itself excepted.
+/// Returns the key range of all `meta` rows of `slot`, except for [`table::APPLIED`].
 #[must_use]
 pub fn applied_rows_range(slot: SlotId) -> (Bytes, Bytes) {
     (table_end(slot, table::APPLIED), table_end(slot, u8::MAX - 1))
 }
 
-/// Where a row of `meta`, found in a snapshot, waits until the snapshot is whole; `key` without the slot.
+/// Returns the `raft` key under which a row of an incoming snapshot is staged until the snapshot is complete.
+///
+/// `key` is the row's `meta` key without the slot id.
 #[must_use]
 pub fn snapshot_row(slot: SlotId, key: &[u8]) -> Bytes {
     let mut k = prefix(slot, table::SNAPSHOT_ROW, key.len());
@@ -132,7 +165,7 @@ pub fn snapshot_row(slot: SlotId, key: &[u8]) -> Bytes {
     k.freeze()
 }
 
-/// The key of `meta` that belongs there.
+/// Converts a [`snapshot_row`] key to the full `meta` key. Returns `None` if the key is too short.
 #[must_use]
 pub fn parse_snapshot_row(slot: SlotId, key: &[u8]) -> Option<Bytes> {
     let rest = key.get(3..)?;
@@ -142,6 +175,7 @@ pub fn parse_snapshot_row(slot: SlotId, key: &[u8]) -> Option<Bytes> {
     Some(k.freeze())
 }
 
+/// Returns the key of the device of `uid` that has the device flag `flag`.
 #[must_use]
 pub fn device(slot: SlotId, uid: &str, flag: u8) -> Bytes {
     let mut k = prefix(slot, table::DEVICE, 3 + uid.len());
@@ -150,7 +184,7 @@ pub fn device(slot: SlotId, uid: &str, flag: u8) -> Bytes {
     k.freeze()
 }
 
-/// The range of a user's devices.
+/// Returns the key range of all devices of a user.
 #[must_use]
 pub fn devices_range(slot: SlotId, uid: &str) -> (Bytes, Bytes) {
     let mut to = BytesMut::from(device(slot, uid, u8::MAX).as_ref());
@@ -158,27 +192,31 @@ pub fn devices_range(slot: SlotId, uid: &str) -> (Bytes, Bytes) {
     (device(slot, uid, 0), to.freeze())
 }
 
+/// Returns the `meta` key of a channel's assignment.
 #[must_use]
 pub fn assignment(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::ASSIGNMENT, key)
 }
 
+/// Returns the `meta` key of a channel's internal flags.
 #[must_use]
 pub fn channel_meta(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::CHANNEL_META, key)
 }
 
+/// Returns the `raft` key of a channel's head row.
 #[must_use]
 pub fn head(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::HEAD, key)
 }
 
+/// Returns the `raft` key of the empty row that marks a channel as dirty: its head row may be behind its log.
 #[must_use]
 pub fn dirty(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::DIRTY, key)
 }
 
-/// The rows of this number belong to nobody any more.
+/// Returns the key of the empty row that marks the log with this channel number as obsolete.
 #[must_use]
 pub fn obsolete_log(slot: SlotId, channel: ChannelNo) -> Bytes {
     let mut k = prefix(slot, table::OBSOLETE_LOG, 8);
@@ -186,13 +224,13 @@ pub fn obsolete_log(slot: SlotId, channel: ChannelNo) -> Bytes {
     k.freeze()
 }
 
-/// The number of a `doomed` key.
+/// Returns the channel number in an [`obsolete_log`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_obsolete_log(key: &Bytes) -> Option<ChannelNo> {
     Some(ChannelNo(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?)))
 }
 
-/// The range of all rows of a table of `index` that are keyed by a channel: `DEDUP`, `SENDER`, `AUDIENCE`.
+/// Returns the key range of a channel's rows in [`table::DEDUP`], [`table::SENDER`] or [`table::AUDIENCE`].
 #[must_use]
 pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {
     let bound = |no: u64| {
@@ -204,7 +242,8 @@ pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes
     (bound(channel.0), to)
 }
 
-/// The channel of a `dirty` or `head` key.
+/// Returns the channel in a key that consists of a slot, a table and a channel, such as a [`dirty`] or [`head`] key.
+/// Returns `None` if the key is malformed.
 #[must_use]
 pub fn parse_channel(key: &Bytes) -> Option<ChannelKey> {
     let n = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
@@ -215,7 +254,7 @@ pub fn parse_channel(key: &Bytes) -> Option<ChannelKey> {
     Some(ChannelKey { id, kind: key[5 + n] })
 }
 
-/// A channel's record.
+/// Returns the `meta` key of a channel's record.
 #[must_use]
 pub fn record(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::RECORD, key)
@@ -237,7 +276,7 @@ fn list_prefix(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, 
     k
 }
 
-/// Somebody on a list.
+/// Returns the key of the entry for `uid` in the given generation of a channel's list.
 #[must_use]
 pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, uid: &str) -> Bytes {
     let mut k = list_prefix(slot, key, list, generation, uid.len());
@@ -245,7 +284,9 @@ pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u6
     k.freeze()
 }
 
-/// The range of a generation of a list, from the first uid after `after` on.
+/// Returns the key range of the entries in the given generation of a list whose uids sort after `after`.
+///
+/// An empty `after` selects the whole list.
 #[must_use]
 pub fn list_range(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, after: &str) -> (Bytes, Bytes) {
     let mut from = list_prefix(slot, key, list, generation, after.len() + 1);
@@ -255,20 +296,20 @@ pub fn list_range(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u6
     }
     let mut to = list_prefix(slot, key, list, generation.saturating_add(1), 1);
     if generation == u64::MAX {
-        // No uid begins with this: it is not UTF-8.
+        // 0xff never occurs in UTF-8, so it sorts after every uid.
         to.put_u8(0xff);
     }
     (from.freeze(), to.freeze())
 }
 
-/// The uid of a `listed` key of this channel.
+/// Returns the uid in a [`list_entry`] key of the channel `key`, or `None` if `row_key` is malformed.
 #[must_use]
 pub fn parse_list_entry(row_key: &Bytes, key: &ChannelKey) -> Option<Text> {
     let at = 14 + key.id.len();
     (row_key.len() > at).then(|| Text::try_from(row_key.slice(at..)).ok()).flatten()
 }
 
-/// What the command of entry `index` owes to users.
+/// Returns the key of the outbox entry that the command at log index `index` wrote.
 #[must_use]
 pub fn outbox_entry(slot: SlotId, index: u64) -> Bytes {
     numbered(slot, table::OUTBOX, index)
@@ -280,37 +321,42 @@ fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
     k.freeze()
 }
 
-/// What is deleted of the log of this generation.
+/// Returns the key of the row that lists the deleted messages of a channel log.
+///
+/// The generation is a slot log index, so it identifies the channel log within the slot.
 #[must_use]
 pub fn deletions(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::DELETIONS, generation)
 }
 
-/// What of that has no rows here any more.
+/// Returns the key of the row that lists the deleted messages of a channel log whose rows this replica has removed.
 #[must_use]
 pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::PRUNED, generation)
 }
 
-/// A rule of retention.
+/// Returns the key of the retention rule for `scope`.
+///
+/// A scope with an empty id covers all channels of its type, or all channels if the type is 0.
 #[must_use]
 pub fn retention_rule(slot: SlotId, scope: &ChannelKey) -> Bytes {
     channel(slot, table::RETENTION_RULE, scope)
 }
 
-/// A list, by its generation, whose rows belong to nobody.
+/// Returns the key of the row that marks the list with this generation as obsolete.
 #[must_use]
 pub fn obsolete_list(slot: SlotId, generation: u64) -> Bytes {
     numbered(slot, table::OBSOLETE_LIST, generation)
 }
 
-/// The index of an `owed` key, the generation of a `dead` one, or the number of a `doomed` one.
+/// Returns the `u64` that follows the table id: the index in an [`outbox_entry`] key, the generation in an
+/// [`obsolete_list`] key, or the channel number in an [`obsolete_log`] key. Returns `None` if the key is too short.
 #[must_use]
 pub fn parse_numbered(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }
 
-/// A system account.
+/// Returns the key of the row that marks `uid` as a system account.
 #[must_use]
 pub fn system(slot: SlotId, uid: &str) -> Bytes {
     let mut k = prefix(slot, table::SYSTEM, uid.len());
@@ -318,7 +364,7 @@ pub fn system(slot: SlotId, uid: &str) -> Bytes {
     k.freeze()
 }
 
-/// The uid of a `system` key.
+/// Returns the uid in a [`system`] key, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_system(key: &Bytes) -> Option<Text> {
     (key.len() > 3).then(|| Text::try_from(key.slice(3..)).ok()).flatten()
@@ -332,22 +378,22 @@ fn message_key(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) -
     k.freeze()
 }
 
-/// Events of a message.
+/// Returns the key of the row that holds the lanes of the message with this `client_msg_no`.
 #[must_use]
 pub fn events(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
     message_key(slot, table::EVENTS, key, client_msg_no)
 }
 
-/// The range of the events of all messages of a channel.
+/// Returns the key range of the [`events`] rows of all messages of a channel.
 #[must_use]
 pub fn events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
     let from = events(slot, key, "");
-    // No number begins with this: it is not UTF-8.
+    // 0xff never occurs in UTF-8, so it sorts after every `client_msg_no`.
     let to = [&from[..], &[0xff]].concat();
     (from, to.into())
 }
 
-/// The session of a message that events follow; `key` names the channel as the sender does.
+/// Returns the key of a message's stream session. `key` contains the channel id as the sender wrote it.
 #[must_use]
 pub fn stream(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
     message_key(slot, table::STREAM, key, client_msg_no)
@@ -361,18 +407,19 @@ fn user_channel_key(slot: SlotId, table: u8, uid: &str, key: &ChannelKey) -> Byt
     k.freeze()
 }
 
+/// Returns the key of the membership row of `uid` in the channel `key`. `slot` is the user's slot.
 #[must_use]
 pub fn membership(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
     user_channel_key(slot, table::MEMBERSHIP, uid, key)
 }
 
-/// How far a user has taken the commands of a channel, which is named by its own id, not by that of its commands.
+/// Returns the key of a user's command cursor. `key` is the base channel, not its command channel.
 #[must_use]
 pub fn command_cursor(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
     user_channel_key(slot, table::COMMAND_CURSOR, uid, key)
 }
 
-/// What a user was handed out last.
+/// Returns the key of the row that records which command messages the last sync returned to `uid`.
 #[must_use]
 pub fn unacked_commands(slot: SlotId, uid: &str) -> Bytes {
     let mut k = prefix(slot, table::UNACKED_COMMANDS, uid.len());
@@ -380,18 +427,21 @@ pub fn unacked_commands(slot: SlotId, uid: &str) -> Bytes {
     k.freeze()
 }
 
-/// The range of one user's rows of `MEMBERSHIP` or `COMMAND_CURSOR`.
+/// Returns the key range of one user's rows in [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`].
 #[must_use]
 pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
     let mut from = prefix(slot, table, 2 + uid.len());
     put_text16(&mut from, uid);
     let mut to = from.clone();
-    // Lengths of ids never reach 0xffff.
+    // A length-prefixed channel id follows the uid, and its length is always below 0xffff.
     to.put_u16(u16::MAX);
     (from.freeze(), to.freeze())
 }
 
-/// The first key behind that of another such row, in either of the two tables: they have one order.
+/// Returns the smallest key in `table` that sorts after the user and channel in `key`.
+///
+/// `key` and `table` may each belong to [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`], because both tables have
+/// the same key layout.
 #[must_use]
 pub fn after_user_row(key: &Bytes, table: u8) -> Bytes {
     let mut k = BytesMut::with_capacity(key.len() + 1);
@@ -402,7 +452,7 @@ pub fn after_user_row(key: &Bytes, table: u8) -> Bytes {
     k.freeze()
 }
 
-/// The channel of a `MEMBERSHIP` or `COMMAND_CURSOR` key of `uid`.
+/// Returns the channel in a [`membership`] or [`command_cursor`] key of `uid`, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
     let at = 5 + uid.len();
@@ -414,6 +464,7 @@ pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
     Some(ChannelKey { id, kind: key[at + 2 + n] })
 }
 
+/// Returns the `raft` key of the marker that records where `epoch` starts in the slot log.
 #[must_use]
 pub fn slot_epoch_marker(slot: SlotId, epoch: Epoch) -> Bytes {
     let mut k = prefix(slot, table::EPOCH_MARKER, 8);
@@ -421,6 +472,7 @@ pub fn slot_epoch_marker(slot: SlotId, epoch: Epoch) -> Bytes {
     k.freeze()
 }
 
+/// Returns the `raft` key of the slot log entry at `index`.
 #[must_use]
 pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
     let mut k = prefix(slot, table::ENTRY, 8);
@@ -428,6 +480,7 @@ pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
     k.freeze()
 }
 
+/// Returns the `raft` key of the row that holds the end of a shard's reserved message ids.
 #[must_use]
 pub fn id_block(shard: ShardId) -> Bytes {
     let mut k = prefix(NODE_SLOT, table::ID_BLOCK, 1);
@@ -435,7 +488,9 @@ pub fn id_block(shard: ShardId) -> Bytes {
     k.freeze()
 }
 
-/// A log row: 18 bytes on the stack, because one is made for every message.
+/// Returns the key of a message in a channel log.
+///
+/// The key is an array because one is built for every message, and an array needs no heap allocation.
 #[must_use]
 pub fn log(slot: SlotId, channel: ChannelNo, seq: u64) -> [u8; 18] {
     let mut k = [0; 18];
@@ -445,26 +500,29 @@ pub fn log(slot: SlotId, channel: ChannelNo, seq: u64) -> [u8; 18] {
     k
 }
 
-/// The seq of a log key.
+/// Returns the seq in a [`log`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_log_seq(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(10..18)?.try_into().ok()?))
 }
 
-/// The channel's number in a log key, or in a mark's.
+/// Returns the channel number in a [`log`] or [`epoch_marker`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_log_channel_no(key: &[u8]) -> Option<ChannelNo> {
     Some(ChannelNo(u64::from_be_bytes(key.get(2..10)?.try_into().ok()?)))
 }
 
-/// A mark of a channel's log, keyed like a log row with the epoch in place of the seq.
+/// Returns the key of an epoch marker of a channel log. The layout is that of a [`log`] key, with the epoch in place of
+/// the seq.
 #[must_use]
 pub fn epoch_marker(slot: SlotId, channel: ChannelNo, epoch: Epoch) -> [u8; 18] {
     log(slot, channel, epoch.0)
 }
 
-/// Dedup row: the full client_msg_no and sender, so that no two keys share a row; in this order, so that a message is found by its
-/// number alone (http-api 4.7).
+/// Replaces the contents of `k` with the key of a dedup row.
+///
+/// The key contains the full `client_msg_no` and sender rather than a hash, so two messages never collide. The
+/// `client_msg_no` comes first, so a message can be found without knowing its sender (http-api 4.7).
 pub fn dedup_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text, client_msg_no: &Text) {
     k.clear();
     k.put_u16(slot.0);
@@ -474,17 +532,18 @@ pub fn dedup_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text
     k.put_slice(uid.as_bytes());
 }
 
-/// The range of what a channel's senders sent under this number.
+/// Returns the key range of the dedup rows of all senders who used `client_msg_no` in a channel.
 #[must_use]
 pub fn dedup_range(slot: SlotId, channel: ChannelNo, client_msg_no: &Text) -> (Bytes, Bytes) {
     let mut from = BytesMut::new();
     dedup_into(&mut from, slot, channel, &Text::default(), client_msg_no);
     let mut to = from.clone();
-    // No uid begins with this: it is not UTF-8.
+    // 0xff never occurs in UTF-8, so it sorts after every uid.
     to.put_u8(0xff);
     (from.freeze(), to.freeze())
 }
 
+/// Returns the key of a dedup row in a new buffer. [`dedup_into`] reuses an existing buffer.
 #[must_use]
 pub fn dedup(slot: SlotId, channel: ChannelNo, uid: &Text, client_msg_no: &Text) -> Bytes {
     let mut k = BytesMut::with_capacity(13 + uid.len() + client_msg_no.len());
@@ -492,6 +551,7 @@ pub fn dedup(slot: SlotId, channel: ChannelNo, uid: &Text, client_msg_no: &Text)
     k.freeze()
 }
 
+/// Returns the key of the index row that maps a message id to the location of the message.
 #[must_use]
 pub fn message_id(slot: SlotId, id: i64) -> [u8; 11] {
     let mut k = [0; 11];
@@ -501,37 +561,40 @@ pub fn message_id(slot: SlotId, id: i64) -> [u8; 11] {
     k
 }
 
+/// Returns the id in a [`message_id`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_message_id(key: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }
 
-/// This user sees the message of this seq, which has an audience. The row of the empty uid says that it has one.
+/// Returns the key of the empty row that records that `uid` can see the message at `seq`, which has an audience.
+///
+/// The row with an empty `uid` records that the message has an audience.
 #[must_use]
 pub fn audience(slot: SlotId, channel: ChannelNo, uid: &str, seq: u64) -> Bytes {
     let mut k = prefix(slot, table::AUDIENCE, 17 + uid.len());
     k.put_u64(channel.0);
     k.put_slice(uid.as_bytes());
-    // No uid holds this: it is not UTF-8.
+    // 0xff never occurs in UTF-8, so it terminates the uid unambiguously.
     k.put_u8(0xff);
     k.put_u64(seq);
     k.freeze()
 }
 
-/// All `audience` keys of a message; none if it is for everybody.
+/// Returns all [`audience`] keys of a message. A message without an audience has none.
 pub fn audience_keys(slot: SlotId, channel: ChannelNo, record: &Record) -> impl Iterator<Item = Bytes> {
     let uids = (!record.audience().is_empty()).then_some("").into_iter().chain(record.viewers());
     uids.map(move |uid| audience(slot, channel, uid, record.seq))
 }
 
-/// The uid and the seq of an `audience` key.
+/// Returns the uid and the seq in an [`audience`] key, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_audience(key: &[u8]) -> Option<(&[u8], u64)> {
     let (uid, seq) = key.get(11..)?.split_last_chunk()?;
     Some((uid.strip_suffix(&[0xff])?, u64::from_be_bytes(*seq)))
 }
 
-/// Last own seq of a sender in a channel.
+/// Returns the key of the index row that holds the seq of the last message that `uid` sent to a channel.
 #[must_use]
 pub fn sender(slot: SlotId, channel: ChannelNo, uid: &Text) -> Bytes {
     let mut k = BytesMut::with_capacity(11 + uid.len());

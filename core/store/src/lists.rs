@@ -1,8 +1,11 @@
-//! Rows of the slot of a channel: its record, its lists and what their changes owe to other slots (semantics 6.2.8, 8.3); and the
-//! row of the slot of a user that says how far they have taken a channel's commands.
+//! Rows for channel records, channel lists and command cursors.
 //!
-//! A list has a generation, which is part of its rows' keys: emptying a list, or putting another in its place, is one write of the
-//! channel's record. Rows of older generations belong to nobody, and go in the background.
+//! A channel's slot stores the channel record, the member, deny and allow lists, and an outbox of membership updates
+//! that are pending for other slots (semantics 6.2.8, 8.3). A user's slot stores how far the user has acknowledged the
+//! command messages of each channel.
+//!
+//! The key of each list entry contains the *generation* of its list, so clearing or replacing a list takes a single
+//! write of the channel record. The entries of older generations are obsolete and are deleted in the background.
 
 use super::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec::Vec;
@@ -10,42 +13,54 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 
-/// One of a channel's lists. For a person "channel" it is the list of the uid that is its id (http-api 6).
+/// One of the three user lists of a channel.
+///
+/// For the person channel type, the channel id is a uid, and the lists belong to that user (http-api 6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ListKind {
+    /// The member list (upstream: subscribers).
     Members,
-    /// Deny list.
+    /// The deny list (upstream: blacklist).
     Denied,
-    /// Allow list.
+    /// The allow list (upstream: whitelist).
     Allowed,
 }
 
 impl ListKind {
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; 3] = [Self::Members, Self::Denied, Self::Allowed];
 
+    /// Returns the kind with the discriminant `number`, or `None` if there is no such kind.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 }
 
-/// The flags of a channel's record (http-api 6).
+/// The flags of a channel record (http-api 6).
+///
+/// For the person channel type, the record belongs to the user whose uid is the channel id. This is called a *user
+/// record* below.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelFlags {
-    /// Stored and told; a list is paged by its length.
+    /// Upstream's marker for large groups. It is stored and returned, but has no effect: paging depends only on the
+    /// length of a list.
     pub large: bool,
-    /// Nobody may send; the record of a uid: they may not connect.
+    /// All sends to the channel are rejected. In a user record: the user may not connect.
     pub ban: bool,
+    /// The channel is disbanded.
     pub disband: bool,
-    /// Nobody but the system may send; the record of a uid: they may not send.
+    /// Only system accounts may send to the channel. In a user record: the user may not send.
     pub send_ban: bool,
-    /// The record of a uid: who is not on their allow list may write to them.
+    /// In a user record: users who are not on the allow list may also send to the user.
     pub allow_stranger: bool,
-    /// The record of a uid: only who is on their allow list may write to them, whatever the server's setting and `allow_stranger` say.
+    /// In a user record: only users on the allow list may send to the user. This overrides `allow_stranger` and the
+    /// server setting.
     pub whitelist_only: bool,
 }
 
 impl ChannelFlags {
+    /// Packs the flags into one byte in field order, with `large` in bit 0.
     #[must_use]
     pub fn to_bits(self) -> u8 {
         [self.large, self.ban, self.disband, self.send_ban, self.allow_stranger, self.whitelist_only]
@@ -54,6 +69,7 @@ impl ChannelFlags {
             .fold(0, |bits, (i, on)| bits | u8::from(*on) << i)
     }
 
+    /// Unpacks a byte that [`Self::to_bits`] produced. Unknown bits are ignored.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Self {
         Self {
@@ -71,36 +87,44 @@ pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
     Ok(ChannelFlags::from_bits(r.bits(0x3f)?))
 }
 
-/// What the record says of one list.
+/// The metadata of one list in a [`ChannelRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListHead {
-    /// Index of the command that began it; 0: none ever did.
+    /// The log index of the command that started the current list, or 0 if the list was never started.
     pub generation: u64,
-    /// Who is on it.
+    /// The number of entries in the current list.
     pub count: u64,
-    /// A list that is to take its place, and is not complete: its generation, 0 if there is none; who makes it; how many are on it.
+    /// The generation of an incomplete list that will replace the current one, or 0 if no list is staged.
     pub staged: u64,
+    /// The id of the API call that is building the staged list.
     pub staged_by: u64,
+    /// The number of entries in the staged list.
     pub staged_count: u64,
 }
 
-/// A channel's record (semantics 8.3 `ChannelInfo`).
+/// The flags and list metadata of a channel (`ChannelInfo` in semantics 8.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelRecord {
+    /// The flags that the backend sets through the HTTP API.
     pub flags: ChannelFlags,
-    /// Index of the last command that changed the record or a list.
+    /// The log index of the last command that changed the record or one of its lists.
     pub version: u64,
+    /// The creation time of the record in Unix milliseconds.
     pub created_ms: u64,
+    /// The time of the last change of the record or one of its lists, in Unix milliseconds.
     pub updated_ms: u64,
+    /// The metadata of each list, indexed by [`ListKind`].
     pub lists: [ListHead; 3],
 }
 
 impl ChannelRecord {
+    /// Returns the metadata of the given list.
     #[must_use]
     pub const fn list(&self, list: ListKind) -> &ListHead {
         &self.lists[list as usize]
     }
 
+    /// Returns a mutable reference to the metadata of the given list.
     pub const fn list_mut(&mut self, list: ListKind) -> &mut ListHead {
         &mut self.lists[list as usize]
     }
@@ -142,9 +166,10 @@ impl RowFormat for ChannelRecord {
     }
 }
 
-/// Somebody on a list; their uid is in the key.
+/// The value of a list entry. The uid is part of the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEntryRow {
+    /// The time when the user was added to the list, in Unix milliseconds. 0 for system accounts.
     pub since_ms: u64,
 }
 
@@ -160,27 +185,34 @@ impl RowFormat for ListEntryRow {
     }
 }
 
-/// Membership rows that the slots of these users owe to a change of a channel's lists, until they are committed (semantics 6.2.8).
-/// The key holds the index of the command, which is the version of the rows.
+/// Pending updates of membership rows, caused by a change of a channel's lists (semantics 6.2.8).
+///
+/// The entry is stored until the slots of all affected users have committed the updates. Its key contains the log index
+/// of the list command, which becomes the version of the membership rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutboxEntry {
+    /// The channel whose list changed.
     pub channel: ChannelKey,
+    /// The update to apply to each membership row.
     pub membership_change: MembershipChange,
+    /// The users whose membership rows must be updated.
     pub uids: Vec<Text>,
 }
 
-/// What becomes of the rows.
+/// An update of a membership row (semantics 6.2.7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChange {
-    /// They live, or end.
+    /// `true` if the user joins the channel, `false` if the membership ends.
     pub live: bool,
-    /// Last seq of the channel: what came before does not count as unread.
+    /// The channel's last seq at the time of the change. Messages up to this seq count as read for a joining user.
     pub last_seq: u64,
-    /// The same of its commands.
+    /// The last seq of the channel's command log. A new member does not receive the command messages up to this seq.
     pub last_command_seq: u64,
-    /// A row that begins, for the first time or again, begins unread at 1 instead: so it is after an allow or a deny list (6.2.4).
+    /// If `true`, a membership that starts or restarts ignores `last_seq`, so messages are unread from seq 1. This
+    /// applies after changes of an allow list or a deny list (semantics 6.2.4).
     pub unread: bool,
-    /// They were not on the list until now: of a row that lives, too, nothing stays unread.
+    /// Whether the users were not on the member list before this change. If so, messages up to `last_seq` count as read
+    /// even in a membership row that is already live.
     pub newly_added: bool,
 }
 
@@ -197,7 +229,7 @@ pub(crate) fn get_membership_change(r: &mut RowReader) -> Result<MembershipChang
 }
 
 pub(crate) fn put_uids(uids: &[Text], out: &mut Vec<u8>) {
-    assert!(uids.len() <= usize::from(u16::MAX), "more uids than a command may hold");
+    assert!(uids.len() <= usize::from(u16::MAX), "too many uids for one command or row (maximum 65535)");
     out.extend_from_slice(&(uids.len() as u16).to_be_bytes());
     for uid in uids {
         put_text(out, uid);
@@ -224,10 +256,12 @@ impl RowFormat for OutboxEntry {
     }
 }
 
-/// A list that another one took the place of; its generation is in the key.
+/// A list that was replaced and whose entries must be deleted. Its generation is part of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObsoleteList {
+    /// The channel that the list belonged to.
     pub channel: ChannelKey,
+    /// The kind of the replaced list.
     pub list: ListKind,
 }
 
@@ -245,10 +279,12 @@ impl RowFormat for ObsoleteList {
     }
 }
 
-/// How far a user has taken the commands of a channel; keyed like a membership row, by the channel that they belong to (6.5).
+/// A user's position in the command messages (`sync_once`) of a channel (semantics 6.5).
+///
+/// The row is keyed like a membership row, by the uid and the base channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandCursor {
-    /// Commands up to this seq are not for them, or were dealt with.
+    /// The command messages up to this seq were acknowledged or are not meant for the user.
     pub acked_seq: u64,
 }
 
@@ -264,9 +300,12 @@ impl RowFormat for CommandCursor {
     }
 }
 
-/// How far of each channel a user was handed out commands last; until they acknowledge it, or ask again (6.5.2).
+/// The command messages that the last sync returned to a user (semantics 6.5.2).
+///
+/// The row is stored until the user acknowledges the messages or syncs again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnackedCommands {
+    /// The seq up to which command messages were returned, for each channel.
     pub up_to: Vec<(ChannelKey, u64)>,
 }
 

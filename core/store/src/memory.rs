@@ -1,4 +1,7 @@
-//! A store in memory, for tests and examples. The simulated disk, which can lose what is not synced, is in `sim`.
+//! An in-memory store for tests and examples.
+//!
+//! Every write is visible immediately and is never lost. The simulated disk in `sim` also models the loss of unsynced
+//! writes.
 
 use super::{Family, Snapshot, Write, WriteBatch, visit_rows};
 use alloc::collections::BTreeMap;
@@ -7,12 +10,12 @@ use bytes::Bytes;
 use core::ops::Bound;
 use wukong_base::error::StoreFault;
 
-/// Rows by family and key.
+/// A store that holds all rows in one sorted map from `(column family, key)` to value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryStore(pub BTreeMap<(Family, Vec<u8>), Vec<u8>>);
 
 impl MemoryStore {
-    /// Carries out a batch.
+    /// Applies the writes of `batch` in order.
     pub fn write(&mut self, batch: &WriteBatch) {
         for write in batch {
             match write {
@@ -32,7 +35,7 @@ impl MemoryStore {
         }
     }
 
-    /// Keys and values of all rows, in bytes.
+    /// Returns the total size of all keys and values in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.iter().map(|((_, key), value)| key.len() + value.len()).sum()
@@ -45,7 +48,7 @@ impl MemoryStore {
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&'a (Family, Vec<u8>), &'a Vec<u8>)> + use<'a> {
         let (from, to) = ((family, from.to_vec()), (family, to.to_vec()));
-        // A range may be asked for that ends before it begins.
+        // Callers may pass `to < from`, on which `BTreeMap::range` would panic. Treat such a range as empty.
         let to = if to < from { from.clone() } else { to };
         self.0.range((Bound::Included(from), Bound::Excluded(to)))
     }

@@ -1,4 +1,7 @@
-//! The roll of a slot: which connections have been in all its registries (semantics 3.8.6).
+//! The presence watermarks of a slot (semantics 3.8.6).
+//!
+//! Each slot leader keeps an in-memory registry of the connections of the slot's users. The watermarks are replicated,
+//! and tell a leader whether a connection has been registered without interruption since its login.
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_u64};
@@ -6,10 +9,12 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr};
 
-/// The place of a login among all logins of its slot, whoever led it.
+/// The position of a login among all logins of a slot. The order is total, also across leader changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LoginSeq {
+    /// The epoch of the slot leader that accepted the login.
     pub epoch: Epoch,
+    /// A counter that orders the logins within the epoch.
     pub count: u64,
 }
 
@@ -24,21 +29,27 @@ impl LoginSeq {
     }
 }
 
-/// For each owner, the stamp at which a leader last went on without it. Its older connections may have missed a push or a kick.
+/// For each owner shard, the [`LoginSeq`] at which a slot leader last continued without that owner's connections.
+///
+/// A connection that logged in before its owner's watermark may have missed a push or a kick.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresenceWatermarks {
     by_owner: Vec<(ShardAddr, LoginSeq)>,
+    /// The watermark of all owners that are not in `by_owner`.
     default: LoginSeq,
 }
 
 impl PresenceWatermarks {
-    /// The lowest stamp with which a connection of this owner has missed nothing.
+    /// Returns the lowest [`LoginSeq`] for which a connection of `owner` is known to have missed nothing.
     #[must_use]
     pub fn watermark(&self, owner: ShardAddr) -> LoginSeq {
         self.by_owner.iter().find(|(addr, _)| *addr == owner).map_or(self.default, |(_, watermark)| *watermark)
     }
 
-    /// The leader goes on with these owners alone; `next` is the stamp of its next login.
+    /// Returns the watermarks after the leader continues with only `owners`.
+    ///
+    /// These owners keep their watermarks. All other owners get `next`, which is the sequence number of the leader's
+    /// next login.
     #[must_use]
     pub fn with_owners(&self, owners: &[ShardAddr], next: LoginSeq) -> Self {
         Self { by_owner: owners.iter().map(|owner| (*owner, self.watermark(*owner))).collect(), default: next }

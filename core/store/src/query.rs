@@ -1,4 +1,7 @@
-//! `Load`: a closed list of bounded queries, answered from one consistent snapshot (decisions A3).
+//! The read interface of the store.
+//!
+//! The core reads only through a [`Load`]: a list of bounded queries that run against one consistent snapshot
+//! (decisions A3).
 
 use super::batch::Family;
 use super::rows::{CorruptRow, RowFormat};
@@ -7,51 +10,80 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::StoreFault;
 
-/// One bounded question to the store.
+/// A single read whose result has a bounded size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// The value of one key.
-    Get { family: Family, key: Bytes },
-    /// Rows with `from <= key < to`, at most `rows_max` of them and (after the first) `bytes_max` bytes;
-    /// the last ones first when `reverse`. The page says whether more rows were left.
-    Range { family: Family, from: Bytes, to: Bytes, rows_max: u32, bytes_max: u32, reverse: bool },
+    /// Reads the value of one key. The result is a [`QueryResult::Point`].
+    Get {
+        /// The column family to read from.
+        family: Family,
+        /// The key of the row.
+        key: Bytes,
+    },
+    /// Reads a page of the rows with `from <= key < to`. The result is a [`QueryResult::Page`].
+    Range {
+        /// The column family to read from.
+        family: Family,
+        /// The inclusive lower bound.
+        from: Bytes,
+        /// The exclusive upper bound.
+        to: Bytes,
+        /// The maximum number of rows to return.
+        rows_max: u32,
+        /// The maximum total size of the keys and values in bytes. The first row is returned even if it is larger.
+        bytes_max: u32,
+        /// Whether to read in descending key order, starting at the end of the range.
+        reverse: bool,
+    },
 }
 
-/// Queries answered together. The answer sees every `Persist` that the same shard started before it, unless
-/// [`Load::needs_only_durable`].
+/// A list of queries that run against the same snapshot.
+///
+/// The snapshot includes every `Persist` that the same shard started before the load, unless
+/// [`Load::needs_only_durable`] returns `true`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
+    /// The queries. The results are returned in the same order.
     pub queries: Vec<Query>,
 }
 
 impl Load {
-    /// A load of nothing but index rows need not see writes in flight: the core keeps the keys of entries that are not committed
-    /// in memory, and while committed ones are not durable here it asks for another row too. Everything else sees every earlier
-    /// write of its shard.
+    /// Returns `true` if the load does not need to see writes that are still in flight.
+    ///
+    /// This is the case for a load that consists only of point reads of index rows. The core keeps the index keys of
+    /// uncommitted entries in memory. While committed entries are not yet durable on this node, the core adds a read of
+    /// another row to the load. All other loads see every earlier write of their shard.
     #[must_use]
     pub fn needs_only_durable(&self) -> bool {
         self.queries.iter().all(|q| matches!(q, Query::Get { family: Family::Index, .. }))
     }
 }
 
-/// Answer to one query.
+/// The result of one [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueryResult {
+    /// The value that a [`Query::Get`] read, or `None` if the key does not exist.
     Point(Option<Bytes>),
+    /// The rows that a [`Query::Range`] read.
     Page {
+        /// The `(key, value)` pairs, in the requested order.
         rows: Vec<(Bytes, Bytes)>,
+        /// Whether the range has more rows that did not fit within the limits.
         more: bool,
     },
-    /// This query failed; the others of the load stand.
+    /// The query failed. The other results of the same load are still valid.
     Unreadable(StoreFault),
 }
 
-/// Rows of a range in the order asked for, and whether more were left.
+/// The `(key, value)` pairs of a range query in the requested order, and whether the range has more rows.
 pub type Page = (Vec<(Bytes, Bytes)>, bool);
 
 impl QueryResult {
+    /// Returns the value of a point query, or `None` if the key does not exist.
+    ///
     /// # Errors
-    /// The store could not read it, or the query was one for a range.
+    ///
+    /// Returns the store's error if the read failed, or [`StoreFault::Corrupt`] if this is the result of a range query.
     pub fn into_row(self) -> Result<Option<Bytes>, StoreFault> {
         match self {
             Self::Point(row) => Ok(row),
@@ -60,8 +92,11 @@ impl QueryResult {
         }
     }
 
+    /// Returns the page of a range query.
+    ///
     /// # Errors
-    /// The store could not read it, or the query was one for a key.
+    ///
+    /// Returns the store's error if the read failed, or [`StoreFault::Corrupt`] if this is the result of a point query.
     pub fn into_page(self) -> Result<Page, StoreFault> {
         match self {
             Self::Page { rows, more } => Ok((rows, more)),
@@ -70,55 +105,67 @@ impl QueryResult {
         }
     }
 
-    /// The row of a key as what it says; `Ok(None)` = there is no such row.
+    /// Decodes the result of a point query as a `T`. Returns `Ok(None)` if the key does not exist.
     ///
     /// # Errors
-    /// There is no answer, the store could not read the row, or it makes no sense.
+    ///
+    /// Returns [`CorruptRow`] if `result` is `None` or a page, if the read failed, or if the row cannot be decoded.
     pub fn decode_row<T: RowFormat>(result: Option<Self>) -> Result<Option<T>, CorruptRow> {
         let row = result.ok_or(CorruptRow)?.into_row().map_err(|_| CorruptRow)?;
         row.as_ref().map(T::decode).transpose()
     }
 
-    /// The answer to a load of keys alone; `None` = the store could not answer.
+    /// Returns the values of a load that consists only of point queries. `results` is `None` if the whole load failed.
     ///
     /// # Errors
-    /// One of them could not be read.
+    ///
+    /// Returns [`StoreFault::Io`] if the whole load failed, otherwise the first error of [`Self::into_row`].
     pub fn rows(results: Option<Vec<Self>>) -> Result<Vec<Option<Bytes>>, StoreFault> {
         results.ok_or(StoreFault::Io)?.into_iter().map(Self::into_row).collect()
     }
 
-    /// The answer to a load that begins with a range; `None` = the store could not answer.
+    /// Returns the page of a load whose first query is a range query. `results` is `None` if the whole load failed.
     ///
     /// # Errors
-    /// It could not be read.
+    ///
+    /// Returns [`StoreFault::Io`] if there is no result, otherwise the error of [`Self::into_page`].
     pub fn page(results: Option<Vec<Self>>) -> Result<Page, StoreFault> {
         results.and_then(|results| results.into_iter().next()).ok_or(StoreFault::Io)?.into_page()
     }
 
-    /// Why a load is of no use: the store could not read it, or else what it read makes no sense.
+    /// Returns the error to report for a load whose results the caller could not use.
+    ///
+    /// This is [`StoreFault::Io`] if the whole load failed, or else the error of the first failed query. If all queries
+    /// succeeded, the data must have been invalid, so the error is [`StoreFault::Corrupt`].
     #[must_use]
     pub fn fault(results: Option<&[Self]>) -> StoreFault {
         let unreadable = |f: &Self| if let Self::Unreadable(fault) = f { Some(*fault) } else { None };
         results.map_or(StoreFault::Io, |f| f.iter().find_map(unreadable).unwrap_or(StoreFault::Corrupt))
     }
 
-    /// The store answered.
+    /// Returns `true` if the query succeeded.
     #[must_use]
     pub fn is_readable(&self) -> bool {
         !matches!(self, Self::Unreadable(_))
     }
 }
 
-/// A consistent view of a store; the simulated disk and RocksDB both implement it.
+/// A consistent read-only view of a store. It is implemented for RocksDB and for the simulated disk.
 pub trait Snapshot {
-    /// # Errors
-    /// The store could not be read.
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault>;
-
-    /// Visits rows of `[from, to)` in key order (or against it) until `visit` returns false.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// The store could not be read.
+    ///
+    /// Returns an error if the store could not be read.
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault>;
+
+    /// Calls `visit` with the key and value of each row with `from <= key < to`, until `visit` returns `false`.
+    ///
+    /// Rows are visited in ascending key order, or in descending order if `reverse` is `true`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store could not be read.
     fn scan(
         &self,
         family: Family,
@@ -129,7 +176,9 @@ pub trait Snapshot {
     ) -> Result<(), StoreFault>;
 }
 
-/// Visits rows in their order, or against it, until `visit` returns false: what a [`Snapshot::scan`] does with those in its range.
+/// Calls `visit` for each of `rows`, backwards if `reverse` is `true`, until `visit` returns `false`.
+///
+/// This is a helper for implementations of [`Snapshot::scan`].
 pub fn visit_rows<'a>(
     mut rows: impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])>,
     reverse: bool,
@@ -142,10 +191,13 @@ pub fn visit_rows<'a>(
     }
 }
 
-/// Answers a load: the one definition of what each query means.
+/// Runs the queries of `load` against `snapshot` and returns one result per query.
+///
+/// All stores use this function, so a query has the same meaning in each of them.
 ///
 /// # Errors
-/// The first read that failed.
+///
+/// Currently never returns an error. A failed query yields [`QueryResult::Unreadable`] instead.
 pub fn execute_load<S: Snapshot + ?Sized>(snapshot: &S, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
     Ok(load.queries.iter().map(|q| execute_query(snapshot, q).unwrap_or_else(QueryResult::Unreadable)).collect())
 }

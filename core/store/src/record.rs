@@ -1,10 +1,17 @@
-//! A chat message at rest: the value of a log row, and so the replicated entry itself (docs/internals/storage.md).
+//! The storage format of a chat message (docs/internals/storage.md).
 //!
-//! `u8 format=1 | u8 flags | u8 setting | u8 parts | u64 epoch | i64 message_id | u64 timestamp_ms | u32 client_seq |
-//! [u32 expire] | [i64 drift_ms] | text16 from_uid | text16 client_msg_no | [text16 topic] | [text16 stream_no] |
-//! [u64 sent_hash] | [u16 count, text16 uid ...] | payload | u32 crc32`.
-//! Channel and seq are the row's key. `parts`: bit 0 expire, bit 1 topic, bit 2 stream_no, bit 3 drift_ms, bit 4 sent_hash,
-//! bit 5 audience, bit 6 sent by a plugin, bit 7 imported.
+//! An encoded [`Record`] is both the value of a log row and the replicated log entry. The channel and the seq are part
+//! of the row's key. The value has this layout, where brackets mark optional fields:
+//!
+//! ```text
+//! u8 format=1 | u8 flags | u8 setting | u8 field_mask | u64 epoch | i64 message_id | u64 timestamp_ms |
+//! u32 client_seq | [u32 expire] | [i64 drift_ms] | text16 from_uid | text16 client_msg_no | [text16 topic] |
+//! [text16 stream_no] | [u64 sent_hash] | [u16 count, text16 uid ...] | payload | u32 crc32
+//! ```
+//!
+//! `text16` is a `u16` length followed by UTF-8 text. Bits 0 to 5 of `field_mask` indicate that `expire`, `topic`,
+//! `stream_no`, `drift_ms`, `sent_hash` and the audience are present. Bit 6 marks a message that a plugin sent, and bit
+//! 7 marks an imported message.
 
 use super::rows::{self, CorruptRow};
 use alloc::boxed::Box;
@@ -16,6 +23,7 @@ use wukong_base::ids::{Epoch, ID_EPOCH_MS};
 use wukong_proto::{Flags, Setting, Text};
 
 const FORMAT: u8 = 1;
+// The bits of the `field_mask` byte.
 const EXPIRE: u8 = 1;
 const TOPIC: u8 = 2;
 const STREAM_NO: u8 = 4;
@@ -25,37 +33,44 @@ const AUDIENCE: u8 = 32;
 const BY_PLUGIN: u8 = 64;
 const IMPORTED: u8 = 128;
 
-/// What a message that is being imported keeps of its life at another server.
+/// The fields that an imported message keeps from the server that originally stored it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportSource {
+    /// The seq of the message on the source server.
     pub seq: u64,
+    /// The message id on the source server.
     pub message_id: i64,
+    /// The original send time in Unix milliseconds.
     pub timestamp_ms: u64,
+    /// The uid of the original sender.
     pub from_uid: Text,
 }
 
-/// What few messages have.
+/// Rarely used fields of a message. They are allocated separately to keep [`Record`] small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
-    /// A checker changed the payload: [`payload_hash`] of the one that was sent, by which a resend is known (semantics 9.2.4).
+    /// The [`payload_hash`] of the original payload, if an interceptor changed the payload. It is needed to recognize a
+    /// resend of the message (semantics 9.2.4).
     pub sent_hash: Option<u64>,
-    /// Who may see it beside its sender, sorted. Empty: everybody in the channel.
+    /// The users, besides the sender, who may see the message, sorted. Empty means all channel members.
     pub audience: Vec<Text>,
+    /// Whether a plugin sent the message. Such messages are not delivered to bots, which prevents reply loops.
     pub by_plugin: bool,
-    /// See [`Record::is_imported`].
+    /// Whether the message was imported from another server. See [`Record::is_imported`].
     pub imported: bool,
-    /// Only on the way to the log, where these become fields of the record.
+    /// The original fields of an imported message. Set only until the message is appended to the log, when they are
+    /// moved into the [`Record`].
     pub original: Option<Box<ImportSource>>,
 }
 
 impl Extras {
-    /// As a message holds them.
+    /// Converts the fields into the value for [`Record::extras`]. Returns `None` if no stored field is set.
     #[must_use]
     pub fn into_non_empty(self) -> Option<Arc<Self>> {
         (self.field_mask() != 0).then(|| Arc::new(self))
     }
 
-    /// Upper bound of the encoded size.
+    /// Returns an upper bound on the encoded size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         10 + self.audience.iter().map(|uid| 2 + uid.len()).sum::<usize>()
@@ -72,7 +87,7 @@ impl Extras {
             rows::put_u64(hash, out);
         }
         if !self.audience.is_empty() {
-            let count = u16::try_from(self.audience.len()).expect("an audience is bounded by limits.rs");
+            let count = u16::try_from(self.audience.len()).expect("audience exceeds 65535 uids");
             out.extend_from_slice(&count.to_be_bytes());
             self.audience.iter().for_each(|uid| rows::put_text(out, uid));
         }
@@ -95,43 +110,54 @@ impl Extras {
 /// A stored chat message (semantics 1.13).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// From the row's key.
+    /// The position of the message in the channel log. It is stored in the row's key, not in the value.
     pub seq: u64,
-    /// Epoch of the leader that appended it.
+    /// The epoch of the leader that appended the message.
     pub epoch: Epoch,
+    /// The cluster-wide unique id of the message. 0 in a tombstone.
     pub message_id: i64,
-    /// Wall time of the proposal, milliseconds; clients see seconds.
+    /// The time when the message was proposed, in Unix milliseconds. Clients see it in seconds.
     pub timestamp_ms: u64,
-    /// What steady time was above it; 0 unless the clock was set.
+    /// The steady clock time minus `timestamp_ms`, in milliseconds. 0 unless the wall clock was adjusted.
     pub drift_ms: i64,
+    /// The flag bits from the header of the SEND frame.
     pub flags: Flags,
+    /// The `setting` byte of the SEND frame.
     pub setting: Setting,
+    /// The sequence number that the client gave the SEND frame.
     pub client_seq: u32,
-    /// Seconds after `timestamp_ms`; 0 = never.
+    /// The lifetime of the message in seconds after `timestamp_ms`. 0 means that the message never expires.
     pub expire: u32,
+    /// The uid of the sender.
     pub from_uid: Text,
+    /// The id that the sender gave the message, used for deduplication. May be empty.
     pub client_msg_no: Text,
+    /// The `topic` field of the SEND frame. Empty if there is none.
     pub topic: Text,
+    /// The `stream_no` field of the SEND frame. Empty if there is none.
     pub stream_no: Text,
+    /// The rarely used fields, or `None` if none of them is set.
     #[serde(with = "wukong_base::shared")]
     pub extras: Option<Arc<Extras>>,
-    /// Plaintext.
+    /// The application's payload, unencrypted.
     pub payload: Bytes,
 }
 
 impl Record {
-    /// What a follower is given in the place of a deleted message whose row has gone. It has no index rows, and nobody reads it.
+    /// Creates a tombstone: the empty entry that a follower receives in place of a deleted message whose row was
+    /// already pruned. A tombstone has no index rows and is never returned to readers.
     #[must_use]
     pub fn tombstone(seq: u64, epoch: Epoch) -> Self {
         Self { seq, epoch, ..Self::default() }
     }
 
+    /// Returns `true` if the record is a [tombstone](Self::tombstone) rather than a message.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.message_id == 0 && self.from_uid.is_empty()
     }
 
-    /// Upper bound of the encoded size, for batch limits.
+    /// Returns an upper bound on the encoded size in bytes, for use in batch size limits.
     #[must_use]
     pub fn size(&self) -> usize {
         56 + self.from_uid.len()
@@ -142,64 +168,72 @@ impl Record {
             + self.extras.as_ref().map_or(0, |e| e.size())
     }
 
-    /// Who may see it beside its sender, sorted. Empty: everybody in the channel.
+    /// Returns the users, besides the sender, who may see the message, sorted. Empty means all channel members.
     #[must_use]
     pub fn audience(&self) -> &[Text] {
         self.extras.as_ref().map_or(&[], |e| &e.audience)
     }
 
-    /// Another server has delivered it and told of it: it is pushed to nobody, and no receiver but search hears of it.
+    /// Returns `true` if the message was imported from another server.
+    ///
+    /// That server has already delivered the message and run its hooks. An imported message is therefore not pushed to
+    /// clients, and the search index is the only hook receiver that gets it.
     #[must_use]
     pub fn is_imported(&self) -> bool {
         self.extras.as_ref().is_some_and(|e| e.imported)
     }
 
-    /// Its audience and its sender, each once; nobody if it is for everybody.
+    /// Returns the audience and the sender, without duplicates. The iterator is empty if the message has no audience.
     pub fn viewers(&self) -> impl Iterator<Item = &str> {
         let audience = self.audience();
         let add_sender = !audience.is_empty() && audience.binary_search(&self.from_uid).is_err();
         audience.iter().chain(add_sender.then_some(&self.from_uid)).map(Text::as_str)
     }
 
-    /// Whether this member of its channel may see it.
+    /// Returns `true` if the channel member `uid` may see the message.
     #[must_use]
     pub fn is_visible_to(&self, uid: &Text) -> bool {
         self.audience().is_empty() || self.from_uid == *uid || self.audience().binary_search(uid).is_ok()
     }
 
-    /// [`payload_hash`] of the payload as its sender sent it.
+    /// Returns the [`payload_hash`] of the payload as it was sent, before any interceptor changed it.
     #[must_use]
     pub fn sent_hash(&self) -> u64 {
         self.extras.as_ref().and_then(|e| e.sent_hash).unwrap_or_else(|| payload_hash(&self.payload))
     }
 
-    /// Seconds since the epoch, as the wire carries it.
+    /// Returns the timestamp in Unix seconds, as the wire protocol encodes it.
     #[must_use]
     pub const fn timestamp(&self) -> i32 {
         (self.timestamp_ms / 1000) as i32
     }
 
-    /// Steady milliseconds, which do not go back with the clock.
+    /// Returns the timestamp in steady clock milliseconds, which do not decrease when the wall clock is set back.
     #[must_use]
     pub const fn steady_ms(&self) -> u64 {
         self.timestamp_ms.saturating_add_signed(self.drift_ms)
     }
 
-    /// When it came, to compare messages of different channels: milliseconds, then its id. Servers before drift was kept had ids that
-    /// knew better than a clock that was put back; others are not above steady time.
+    /// Returns a key that orders messages of different channels by arrival: the time in milliseconds, then the message
+    /// id.
+    ///
+    /// The time is the later of the steady time and the time embedded in the message id. Older versions did not store
+    /// `drift_ms`, so for their messages the id is more accurate after the wall clock was set back. In newer messages,
+    /// the time in the id never exceeds the steady time.
     #[must_use]
     pub fn order_key(&self) -> (u64, i64) {
         let by_id = ((self.message_id as u64) >> 22) + ID_EPOCH_MS;
         (self.steady_ms().max(by_id), self.message_id)
     }
 
-    /// Its lifetime is over; it is hidden from sync and push (semantics 4.7).
+    /// Returns `true` if the message has expired at `now_ms` (Unix milliseconds). Expired messages are hidden from
+    /// syncs and pushes (semantics 4.7).
     #[must_use]
     pub const fn is_expired(&self, now_ms: u64) -> bool {
         self.expire != 0 && self.timestamp_ms.saturating_add((self.expire as u64) * 1000) < now_ms
     }
 
-    /// Which of the fields that may be left out are there.
+    /// Returns the bit mask of the optional fields that are present.
     fn field_mask(&self) -> u8 {
         let expire = if self.expire != 0 { EXPIRE } else { 0 };
         let topic = if self.topic.is_empty() { 0 } else { TOPIC };
@@ -208,6 +242,7 @@ impl Record {
         expire | topic | drift | extras | if self.stream_no.is_empty() { 0 } else { STREAM_NO }
     }
 
+    /// Appends the encoded row, including its checksum, to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let field_mask = self.field_mask();
@@ -237,15 +272,25 @@ impl Record {
         rows::append_checksum(out, start);
     }
 
+    /// Decodes a log row. `seq` comes from the row's key.
+    ///
     /// # Errors
-    /// The row fails its checksum or has a format this version does not know.
+    ///
+    /// Returns [`CorruptRow`] if the checksum is wrong, the format is unknown or the row is malformed.
     pub fn decode(seq: u64, row: &Bytes) -> Result<Self, CorruptRow> {
         Self::read(seq, rows::RowReader::open(row, FORMAT)?)
     }
 
-    /// Rows from `first` on that this process wrote and has kept in memory: their checksums are not looked at.
+    /// Decodes consecutive log rows, starting at seq `first`, without verifying their checksums.
+    ///
+    /// Use this only for rows that this process encoded and has kept in memory.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CorruptRow`] if a row has an unknown format or is malformed.
     pub fn decode_unchecked(first: u64, encoded_rows: &[Bytes]) -> Result<Vec<Self>, CorruptRow> {
-        // They have left the caches. In a loop that does nothing else the processor fetches many at once.
+        // The rows are usually no longer in the CPU caches. Reading the first byte of each row in a tight loop lets the
+        // CPU fetch many rows in parallel.
         if encoded_rows.iter().filter(|row| row.first() == Some(&FORMAT)).count() < encoded_rows.len() {
             return Err(CorruptRow);
         }
@@ -279,7 +324,7 @@ impl Record {
     }
 }
 
-/// FNV-1a 64 of a payload (semantics 4.8.3).
+/// Returns the 64-bit FNV-1a hash of a payload (semantics 4.8.3).
 #[must_use]
 pub fn payload_hash(payload: &[u8]) -> u64 {
     payload.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
@@ -330,7 +375,7 @@ mod tests {
 
     #[test]
     fn non_canonical_record_is_rejected() {
-        // A part that is there and says nothing.
+        // An optional field that is present but holds its default value is not canonical.
         for (field_mask, field_bytes) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8])] {
             let mut row = Vec::new();
             Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() }
@@ -342,7 +387,7 @@ mod tests {
             assert_eq!(Record::decode(7, &Bytes::from(row)), Err(CorruptRow));
         }
         let old = Record { timestamp_ms: u64::MAX, ..sample() };
-        assert!(!old.is_expired(u64::MAX), "the end of time is not passed");
+        assert!(!old.is_expired(u64::MAX), "the expiry time must saturate instead of overflowing");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Rows of retention (semantics 6.9): rules, and which seqs of a log are deleted.
+//! Rows for message retention (semantics 6.9): the retention rules, and the set of deleted seqs of each channel log.
 
 use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64};
 use alloc::vec::Vec;
@@ -6,12 +6,14 @@ use core::ops::Range;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 
-/// How much of a channel is kept: a message goes when it is beyond any of the three. 0: no such limit.
+/// Limits on the messages that a channel retains. A message is deleted when it exceeds any of the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionRule {
+    /// The maximum age of a message in milliseconds. 0 means no limit.
     pub age_ms: u64,
+    /// The maximum number of messages. 0 means no limit.
     pub count: u64,
-    /// Of payloads.
+    /// The maximum total size of the payloads in bytes. 0 means no limit.
     pub bytes: u64,
 }
 
@@ -27,7 +29,7 @@ impl RowFormat for RetentionRule {
     }
 }
 
-/// A set of seqs, as runs that ascend and do not touch.
+/// A set of seqs, stored as *runs*: sorted ranges that are neither overlapping nor adjacent. It never contains 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeqSet(Vec<Range<u64>>);
 
@@ -53,29 +55,31 @@ impl FromIterator<u64> for SeqSet {
 }
 
 impl SeqSet {
+    /// Returns the runs in ascending order.
     #[must_use]
     pub fn runs(&self) -> &[Range<u64>] {
         &self.0
     }
 
-    /// The highest seq; 0 if there is none.
+    /// Returns the highest seq in the set, or 0 if the set is empty.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.0.last().map_or(0, |run| run.end - 1)
     }
 
-    /// All seqs up to this one are in the set.
+    /// Returns the highest `n` for which the set contains all of `1..=n`, or 0 if it does not contain 1.
     #[must_use]
     pub fn floor(&self) -> u64 {
         self.first_outside(1) - 1
     }
 
+    /// Returns `true` if `seq` is in the set.
     #[must_use]
     pub fn contains(&self, seq: u64) -> bool {
         self.run_at(seq).0
     }
 
-    /// Whether `seq` is in the set, and the seqs around it of which the same is true.
+    /// Returns whether `seq` is in the set, together with the run or the gap between runs that contains `seq`.
     #[must_use]
     pub fn run_at(&self, seq: u64) -> (bool, Range<u64>) {
         let at = self.0.partition_point(|run| run.end <= seq);
@@ -85,19 +89,22 @@ impl SeqSet {
         }
     }
 
-    /// The first seq from `from` on that is not in the set.
+    /// Returns the lowest seq at or above `from` that is not in the set.
     #[must_use]
     pub fn first_outside(&self, from: u64) -> u64 {
         if let (true, run) = self.run_at(from) { run.end } else { from }
     }
 
-    /// The first seq from `from` on that is in the set; `u64::MAX` if none is.
+    /// Returns the lowest seq at or above `from` that is in the set, or `u64::MAX` if there is none.
     #[must_use]
     pub fn first_inside(&self, from: u64) -> u64 {
         if let (false, gap) = self.run_at(from) { gap.end } else { from }
     }
 
-    /// The seq above which `count` of those up to `last` are not in the set; 0 if there are fewer.
+    /// Returns the highest cutoff for which `cutoff + 1..=last` contains `count` seqs that are not in the set. Returns
+    /// 0 if there are fewer than `count` such seqs.
+    ///
+    /// For a set of deleted seqs, deleting everything up to the cutoff keeps the newest `count` messages.
     #[must_use]
     pub fn cutoff_keeping(&self, mut count: u64, mut last: u64) -> u64 {
         while count > 0 && last > 0 {
@@ -109,12 +116,13 @@ impl SeqSet {
         last
     }
 
+    /// Returns the seqs that are in `self`, in `other` or in both.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         self.0.iter().chain(&other.0).cloned().collect()
     }
 
-    /// Its seqs up to `last` that `other` lacks.
+    /// Returns the seqs up to and including `last` that are in `self` but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self, last: u64) -> Self {
         let mut runs = Vec::new();
@@ -129,11 +137,12 @@ impl SeqSet {
         Self(runs)
     }
 
-    /// The distances between the ends of runs, as varints: two or three bytes for a message that was deleted alone.
+    /// Encodes the differences between consecutive run boundaries as varints. A run of one seq typically takes two or
+    /// three bytes.
     fn pack(&self) -> Vec<u8> {
         let ends = self.0.iter().flat_map(|run| [run.start, run.end]);
         let deltas: Vec<u64> = ends.scan(0, |previous, end| Some(end - core::mem::replace(previous, end))).collect();
-        postcard::to_allocvec(&deltas).expect("numbers are written to memory")
+        postcard::to_allocvec(&deltas).expect("serializing integers into a Vec cannot fail")
     }
 }
 
@@ -157,16 +166,21 @@ impl RowFormat for SeqSet {
     }
 }
 
-/// What is deleted of one generation of a channel. It only grows, and readers go by it whether or not the rows are still there.
+/// The deleted messages of one generation of a channel.
+///
+/// The set only grows. Reads hide these messages even if their rows have not been pruned yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletions {
+    /// The channel that owns the log. The generation is part of the row's key.
     pub channel: ChannelKey,
+    /// The seqs of the deleted messages.
     pub seqs: SeqSet,
-    /// No message up to this seq that is left will ever expire.
+    /// None of the remaining messages up to this seq has an expiry time.
     pub non_expiring_to: u64,
 }
 
 impl Deletions {
+    /// Creates the row for a channel that has no deleted messages.
     #[must_use]
     pub fn empty(channel: &ChannelKey) -> Self {
         Self { channel: channel.clone(), seqs: SeqSet::default(), non_expiring_to: 0 }

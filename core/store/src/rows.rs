@@ -1,5 +1,8 @@
-//! Row formats: `u8 format | body | u32 crc32(everything before)`. A row that fails the check is never served. A row has one form only:
-//! one that is decoded is encoded to the same bytes, and everything else is damaged.
+//! The common row format, its encoding helpers, and the small row types.
+//!
+//! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. Integers are
+//! big-endian. A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the
+//! same bytes, and any other representation is treated as corruption.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -9,19 +12,24 @@ use wukong_proto::Text;
 
 pub use wukong_base::replica::{Assignment, Replica};
 
-/// A row failed its checksum, ends early, or has an unknown format.
+/// The error for a row that has a wrong checksum or an unknown format, is truncated, or contains an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorruptRow;
 
-/// Reads a checked row front to back.
+/// A cursor that reads the fields of a row's body in order.
+///
+/// Every read method returns [`CorruptRow`] if the body ends before the field does.
 pub struct RowReader {
     body: Bytes,
     at: usize,
 }
 
 impl RowReader {
+    /// Verifies the checksum and the format byte of `row`, and returns a reader for its body.
+    ///
     /// # Errors
-    /// Checksum or format mismatch.
+    ///
+    /// Returns [`CorruptRow`] if the row is too short, the checksum is wrong or the format is not `format`.
     pub fn open(row: &Bytes, format: u8) -> Result<Self, CorruptRow> {
         let n = row.len().checked_sub(4).ok_or(CorruptRow)?;
         let crc = u32::from_be_bytes(row[n..].try_into().map_err(|_| CorruptRow)?);
@@ -31,10 +39,12 @@ impl RowReader {
         Self::open_unchecked(row, format)
     }
 
-    /// The same without the checksum, for a row that this process sealed and has kept in memory.
+    /// Like [`Self::open`], but does not verify the checksum. Use this only for a row that this process encoded and has
+    /// kept in memory.
     ///
     /// # Errors
-    /// It has another format.
+    ///
+    /// Returns [`CorruptRow`] if the row is too short or the format is not `format`.
     pub fn open_unchecked(row: &Bytes, format: u8) -> Result<Self, CorruptRow> {
         let n = row.len().saturating_sub(4);
         if n == 0 || row[0] != format {
@@ -49,24 +59,27 @@ impl RowReader {
         Ok(bytes)
     }
 
-    /// # Errors
-    /// The row ends early; the same for all readers below.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, CorruptRow> {
         Ok(self.take(1)?[0])
     }
 
+    /// Reads a big-endian `u16`.
     pub fn u16(&mut self) -> Result<u16, CorruptRow> {
         Ok(u16::from_be_bytes(self.take(2)?.try_into().map_err(|_| CorruptRow)?))
     }
 
+    /// Reads a big-endian `u32`.
     pub fn u32(&mut self) -> Result<u32, CorruptRow> {
         Ok(u32::from_be_bytes(self.take(4)?.try_into().map_err(|_| CorruptRow)?))
     }
 
+    /// Reads a big-endian `u64`.
     pub fn u64(&mut self) -> Result<u64, CorruptRow> {
         Ok(u64::from_be_bytes(self.take(8)?.try_into().map_err(|_| CorruptRow)?))
     }
 
+    /// Reads text that [`put_text`] wrote, without copying it. Fails if the text is not valid UTF-8.
     pub fn text(&mut self) -> Result<Text, CorruptRow> {
         let n = usize::from(self.u16()?);
         if self.body.len() < self.at + n {
@@ -77,13 +90,13 @@ impl RowReader {
         Ok(text)
     }
 
-    /// Bytes with a length before them, as [`put_text`] writes them.
+    /// Reads `u16 length | bytes`, as written by [`put_text`].
     pub fn bytes16(&mut self) -> Result<Vec<u8>, CorruptRow> {
         let n = usize::from(self.u16()?);
         Ok(self.take(n)?.to_vec())
     }
 
-    /// The same, as [`put_bytes32`] writes them.
+    /// Reads `u32 length | bytes`, without copying the bytes.
     pub fn bytes32(&mut self) -> Result<Bytes, CorruptRow> {
         let n = self.u32()? as usize;
         if self.body.len() - self.at < n {
@@ -94,22 +107,26 @@ impl RowReader {
         Ok(bytes)
     }
 
-    /// A byte of flags, of which only `known` ones may be set.
+    /// Reads a byte of flags. Fails if a bit outside of `allowed` is set.
     pub fn bits(&mut self, allowed: u8) -> Result<u8, CorruptRow> {
         let bits = self.u8()?;
         if bits & !allowed == 0 { Ok(bits) } else { Err(CorruptRow) }
     }
 
+    /// Reads a boolean. Fails if the byte is neither 0 nor 1.
     pub fn flag(&mut self) -> Result<bool, CorruptRow> {
         Ok(self.bits(1)? != 0)
     }
 
+    /// Returns the unread remainder of the body.
     #[must_use]
     pub fn rest(mut self) -> Bytes {
         self.body.split_off(self.at)
     }
 
-    /// A last part that most rows lack: it is written only when it is not the default.
+    /// Reads an optional trailing field with `read`, or returns the default value if the body has ended.
+    ///
+    /// Encoders omit such a field when it has the default value, so this method fails if it reads the default value.
     pub fn optional<T: Default + PartialEq>(
         &mut self,
         read: fn(&mut Self) -> Result<T, CorruptRow>,
@@ -120,42 +137,57 @@ impl RowReader {
         Some(read(self)?).filter(|part| *part != T::default()).ok_or(CorruptRow)
     }
 
+    /// Checks that the whole body has been read.
+    ///
     /// # Errors
-    /// Something is left.
+    ///
+    /// Returns [`CorruptRow`] if unread bytes remain.
     pub fn finish(self) -> Result<(), CorruptRow> {
         if self.at == self.body.len() { Ok(()) } else { Err(CorruptRow) }
     }
 }
 
-/// Appends `u16 length | bytes`. Ids are bounded far below 64 KiB by limits.rs.
+/// Appends `u16 length | bytes`.
+///
+/// # Panics
+///
+/// Panics if `s` is longer than 65,535 bytes. The `limits` module bounds ids far below this length.
 pub fn put_text(out: &mut Vec<u8>, s: impl AsRef<[u8]>) {
     let s = s.as_ref();
-    assert!(s.len() <= usize::from(u16::MAX), "text in a row longer than 64 KiB");
+    assert!(s.len() <= usize::from(u16::MAX), "text field of a row is longer than 64 KiB");
     out.extend_from_slice(&(s.len() as u16).to_be_bytes());
     out.extend_from_slice(s);
 }
 
 /// Appends `u32 length | bytes`.
 pub(crate) fn put_bytes32(out: &mut Vec<u8>, bytes: &[u8]) {
-    assert!(u32::try_from(bytes.len()).is_ok(), "a part of a row beyond 4 GiB");
+    assert!(u32::try_from(bytes.len()).is_ok(), "byte field of a row is longer than 4 GiB");
     out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
     out.extend_from_slice(bytes);
 }
 
-/// Ends the row that began at `start`.
+/// Completes the row that starts at `out[start]` by appending its CRC-32.
 pub fn append_checksum(out: &mut Vec<u8>, start: usize) {
     let crc = crc32fast::hash(&out[start..]);
     out.extend_from_slice(&crc.to_be_bytes());
 }
 
-/// A row type with a fixed body.
+/// A type that can be stored as a row.
+///
+/// Implementations encode only the body. The provided methods add and verify the format byte and the checksum.
 pub trait RowFormat: Sized {
+    /// The format version, which is the first byte of the row.
     const FORMAT: u8;
+    /// Appends the body to `out`, without the format byte and the checksum.
     fn encode_body(&self, out: &mut Vec<u8>);
+    /// Reads a body that [`Self::encode_body`] wrote.
+    ///
     /// # Errors
-    /// The row ends early or holds an impossible value.
+    ///
+    /// Returns [`CorruptRow`] if the body is truncated or contains an invalid value.
     fn decode_body(row: &mut RowReader) -> Result<Self, CorruptRow>;
 
+    /// Appends the complete row to `out`: the format byte, the body and the checksum.
     fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.push(Self::FORMAT);
@@ -163,14 +195,18 @@ pub trait RowFormat: Sized {
         append_checksum(out, start);
     }
 
+    /// Encodes the complete row into a new buffer.
     fn to_bytes(&self) -> Bytes {
         let mut out = Vec::with_capacity(64);
         self.encode(&mut out);
         Bytes::from(out)
     }
 
+    /// Decodes a complete row.
+    ///
     /// # Errors
-    /// The row is damaged.
+    ///
+    /// Returns [`CorruptRow`] if the checksum or the format is wrong, the body is invalid, or bytes follow the body.
     fn decode(row: &Bytes) -> Result<Self, CorruptRow> {
         let mut row = RowReader::open(row, Self::FORMAT)?;
         let decoded = Self::decode_body(&mut row)?;
@@ -179,6 +215,7 @@ pub trait RowFormat: Sized {
     }
 }
 
+/// Defines a struct and its [`RowFormat`] implementation. Each field is written as `name: Type = decoder, encoder;`.
 macro_rules! row {
     ($(#[$doc:meta])* $name:ident { $($(#[$fdoc:meta])* $field:ident: $ty:ty = $get:expr, $put:expr;)* }) => {
         $(#[$doc])*
@@ -210,78 +247,94 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
 }
 
 row! {
-    /// A snapshot of a slot lies aside, whole.
+    /// The marker that a slot snapshot has been received completely and its rows are staged.
     SnapshotRow {
+        /// The position of the last log entry that the snapshot covers.
         base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
             |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
     }
 }
 
 row! {
-    /// Hard state of an elected group (cluster-and-raft 4.4).
+    /// The Raft hard state of a group that elects its own leader (cluster-and-raft 4.4).
     HardState {
+        /// The current epoch (Raft term).
         epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// 0 = no vote in this epoch.
+        /// The node that this replica voted for in `epoch`, or 0 if it has not voted.
         voted_for: NodeId = |r| Ok(NodeId(r.u16()?)), |v, o| o.extend_from_slice(&v.0.to_be_bytes());
     }
 }
 
 row! {
-    /// Start of an epoch: `at` = last index before it (cluster-and-raft 4.3).
+    /// An epoch marker, which records where an epoch starts in a log (cluster-and-raft 4.3). The epoch is part of the
+    /// key.
     EpochMarkerRow {
+        /// The index of the last entry before the epoch.
         at: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
 
 row! {
-    /// A slot's commit hint and the position its log starts after.
+    /// The last known commit index of a slot log, and the position where the log starts.
     CommitHint {
+        /// The high watermark (commit index) when the row was written. The actual value may be higher.
         hw: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The position just before the first entry of the log.
         base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
             |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
     }
 }
 
 row! {
-    /// What a slot machine has applied, written in the batch that applied it.
+    /// The progress of a slot's state machine. It is written in the same batch as the rows that the entries changed.
     AppliedIndex {
+        /// The index of the last applied entry.
         index: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
 
 row! {
-    /// A plain counter: next channel number of a slot, end of a reserved id block.
+    /// A row that holds one number: a slot's next channel number, the end of a reserved message id block, or the last
+    /// seq of a sender.
     Counter {
+        /// The number. Its meaning depends on the table.
         value: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
 
 row! {
-    /// The steady time of a process, which all its shards have in common.
+    /// The steady clock of a process, stored so that all of its shards use the same one.
     SteadyTimeRow {
+        /// The incarnation of the process that the clock belongs to.
         incarnation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The start time of the clock and its offset from the wall clock.
         steady: SteadyClock = |r| Ok(SteadyClock { start_wall_ms: r.u64()?, ahead_ms: r.u64()? }),
             |v, o| { put_u64(v.start_wall_ms, o); put_u64(v.ahead_ms, o); };
     }
 }
 
-/// Replica-local head of a channel's log (docs/internals/storage.md, "Reading a cold channel"). Exact when the channel is settled;
-/// otherwise a dirty row exists and the log may hold up to `limits::HEAD_INTERVAL_ENTRIES` + one append more.
+/// The replica-local summary of a channel log (docs/internals/storage.md).
+///
+/// The row is exact when the channel is quiesced. Otherwise the channel has a dirty row, and the log may extend beyond
+/// the head by up to `limits::HEAD_INTERVAL_ENTRIES` entries plus one append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChannelHead {
+    /// The number that identifies the log in the keys of this node's store. Other replicas may use another number.
     pub channel_no: ChannelNo,
-    /// Index of the Create command; tells a recreated channel from its predecessor.
+    /// The slot log index of the command that created the channel. It distinguishes a recreated channel from its
+    /// predecessor.
     pub generation: u64,
-    /// Promised epoch of this replica (its hard state).
+    /// The highest epoch that this replica has accepted. This is the replica's hard state.
     pub epoch: Epoch,
-    /// Last log position known when the row was written.
+    /// The last position of the log when the row was written.
     pub end: Position,
+    /// The high watermark (commit index) when the row was written.
     pub hw: u64,
-    /// Everything up to this seq was accepted by every recipient partition.
+    /// All messages up to this seq were accepted for delivery by the slots of all recipients.
     pub distributed: u64,
-    /// No message above this seq has an audience, also in a dirty log.
+    /// No message above this seq has an audience. This also holds while the channel is dirty.
     pub audience_to: u64,
-    /// No message above this seq and up to `hw` has a lifetime.
+    /// No message in `expiring_to + 1..=hw` has an expiry time.
     pub expiring_to: u64,
 }
 
@@ -305,49 +358,59 @@ impl RowFormat for ChannelHead {
 }
 
 row! {
-    /// Dedup row: where the message with this (sender, client_msg_no) is (semantics 4.8.2).
+    /// Identifies the message that a sender sent with a given `client_msg_no`, to detect resends (semantics 4.8.2).
     DedupRow {
+        /// The seq of the stored message.
         seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The id of the stored message.
         message_id: i64 = |r| Ok(r.u64()? as i64), |v, o| o.extend_from_slice(&v.to_be_bytes());
-        /// FNV-1a 64 of the client's plaintext payload.
+        /// The 64-bit FNV-1a hash of the plaintext payload that the client sent.
         payload_hash: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
 
 row! {
-    /// Where a message id is.
+    /// The location of a message in the `log` column family. The message id is part of the key.
     MessageLocation {
+        /// The number of the channel log in this node's store.
         channel_no: ChannelNo = |r| Ok(ChannelNo(r.u64()?)), |v, o| put_u64(v.0, o);
+        /// The position of the message in that log.
         seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
 
 row! {
-    /// A device's credentials, slot of the uid (semantics 3.3.1).
+    /// The credentials of one device of a user, stored in the user's slot (semantics 3.3.1).
     Device {
+        /// The login token. Empty if the token was cleared.
         token: Text = |r| r.text(), |v, o| put_text(o, v);
-        /// 0 slave, 1 master.
+        /// The device level: 0 for slave, 1 for master.
         level: u8 = |r| r.u8(), |v, o| o.push(*v);
     }
 }
 
 row! {
-    /// Replicated flags of a channel, slot of the channel.
+    /// The internal replicated flags of a channel, stored in the channel's slot.
     ChannelMeta {
-        /// Both participants of a person channel have their membership row.
+        /// Whether the membership rows of both participants of a person channel have been written.
         directory_ready: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
     }
 }
 
 row! {
-    /// A user's part in a channel, slot of the uid (semantics 6.2.7).
+    /// A user's membership and read position in a channel, stored in the user's slot (semantics 6.2.7).
     Membership {
+        /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore it.
         live: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
+        /// The first seq that belongs to the user's conversation.
         join_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The seq up to which the user has read the conversation.
         read_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The seq up to which the user has deleted the conversation.
         deleted_to: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// Version of the membership source; an older one is ignored.
+        /// The version of the last applied membership change. A change whose version is not higher is ignored.
         version: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// The time of the last update in Unix milliseconds.
         updated_ms: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
@@ -363,11 +426,11 @@ pub(crate) fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
     Ok(Replica { node, store })
 }
 
-/// Replicas of one list: their count is one byte.
+/// The maximum length of a replica list, because the length is encoded in one byte.
 pub(crate) const REPLICAS_MAX: usize = u8::MAX as usize;
 
 pub(crate) fn put_replicas(list: &[Replica], out: &mut Vec<u8>) {
-    assert!(list.len() <= REPLICAS_MAX, "more replicas than a row may hold");
+    assert!(list.len() <= REPLICAS_MAX, "too many replicas for one row (maximum 255)");
     out.push(list.len() as u8);
     for r in list {
         put_replica(*r, out);
@@ -449,7 +512,7 @@ mod tests {
             Bytes::from(row)
         };
         assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1])), Ok(ChannelMeta { directory_ready: true }));
-        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 2])), Err(CorruptRow), "a flag is 0 or 1");
-        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1, 0])), Err(CorruptRow), "nothing follows");
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 2])), Err(CorruptRow), "a flag must be 0 or 1");
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1, 0])), Err(CorruptRow), "trailing bytes must be rejected");
     }
 }

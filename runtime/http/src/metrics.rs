@@ -55,7 +55,7 @@ macro_rules! metric_names {
         /// therefore take this type instead of a string, and an end-to-end test checks that a real node serves all of
         /// [`MetricName::ALL`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum MetricName { $($variant,)* }
+        pub enum MetricName { $(#[doc = $name] $variant,)* }
 
         impl MetricName {
             /// Every variant.

@@ -1,46 +1,51 @@
-//! What `wukongim run` tells at its start, in plain lines on the standard output.
+//! The startup banner of `wukongim run`: addresses, self-check results, warnings and next steps, on standard output.
+//!
+//! Each line has a label of 12 columns, followed by its text.
 
 use super::config::{HTTP_PORT, TCP_PORT};
-use crate::node::{FileBudget, Node, NodeConfig};
+use crate::node::{FileBudget, ListenAddrs, Node, NodeConfig};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::{env, fs};
 use wukong_storage::SelfCheck;
 use wukong_util::access::Host;
 
-/// Below this a node cannot hold many clients.
+/// The banner shows a warning if the open file limit is below this value.
 const OPEN_FILES_RECOMMENDED: u64 = 65_536;
-/// What is asked for when the hard limit is infinite and the kernel does not take that.
+/// The limit to request if the hard limit is infinite and the kernel rejects that as the soft limit.
 const OPEN_FILES_FALLBACK: u64 = 1 << 20;
-/// How often a member that does not serve yet looks for whom it waits.
+/// Interval at which a cluster node that is not ready yet checks which links are down.
 const PEER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
 pub use crate::logging::print_line;
 
+/// Prints `text` with the label `warning`.
 pub fn warn(text: &str) {
     print_line(&format!("warning     {text}"));
 }
 
-/// Raises the limit of open files as far as this process may, and says what it is. None: no limit.
+/// Raises the soft limit on open files to the hard limit and returns the resulting limit. `None` means unlimited.
 pub fn raise_open_files_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let hard = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if setrlimit(Resource::Nofile, hard).is_err() {
         let fallback = Some(limit.maximum.map_or(OPEN_FILES_FALLBACK, |m| m.min(OPEN_FILES_FALLBACK)));
-        // As it was, then.
+        // If this fails too, the old limit stays in effect.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: fallback, maximum: limit.maximum });
     }
     getrlimit(Resource::Nofile).current
 }
 
-/// Who and where.
+/// Prints the node's identity and addresses, followed by warnings about insecure or suspicious settings.
 pub fn print_startup(config: &NodeConfig, node: &Node) {
     let (identity, addrs) = (node.identity, node.listen_addrs);
     let mut text =
         format!("data        {} (node {}, store {:032x}, ", config.data_dir.display(), identity.node, identity.store.0);
     let _ = match node.incarnation.0 {
-        1 => writeln!(text, "new)"),
-        n => writeln!(text, "start {n})"),
+        1 => writeln!(text, "first start)"),
+        n => writeln!(text, "start #{n})"),
     };
     let _ = writeln!(text, "shards      {}", config.shards);
     let _ = writeln!(text, "TCP         {}", addrs.tcp);
@@ -50,23 +55,23 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
     }
     let https = if config.tls.https.contains(&wukong_net::tls::HttpPort::Api) { "https://" } else { "" };
     let note = match (addrs.http.ip().is_loopback(), &config.manager_token) {
-        (true, None) => " (this machine only; with --manager-token it is open to others, who need the token)",
-        (true, Some(_)) => " (this machine only, with the manager token)",
-        (false, Some(_)) => " (with the manager token)",
+        (true, None) => " (this host only; set --manager-token to allow other hosts)",
+        (true, Some(_)) => " (this host only; requires the manager token)",
+        (false, Some(_)) => " (requires the manager token)",
         (false, None) => "",
     };
     let _ = writeln!(text, "HTTP API    {https}{}{note}", addrs.http);
     text += &console_line(config, addrs.console);
     let advertised = &node.addresses;
     let wss = if advertised.wss_addr.is_empty() { String::new() } else { format!(", {}", advertised.wss_addr) };
-    let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", advertised.tcp_addr, advertised.ws_addr);
+    let _ = writeln!(text, "Advertised  addresses that clients get from GET /route: {}, {}{wss}", advertised.tcp_addr, advertised.ws_addr);
     if let Some(page) = addrs.demo {
         let _ = writeln!(text, "Chat page   {}://{page}", config.tls.scheme(wukong_net::tls::HttpPort::Demo));
     } else if config.demo.is_some() {
         let default_addr = wukong_http::demo::DEFAULT_ADDR;
         let _ = writeln!(
             text,
-            "Note        there is no chat page, because {default_addr} is taken: --demo-addr chooses another"
+            "Note        the chat page is disabled because {default_addr} is in use. Set --demo-addr to another address."
         );
     }
     if let Some(listen) = addrs.peers {
@@ -75,42 +80,64 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
         let _ = writeln!(text, "Peers       {listen}{tls} (cluster {}; {})", identity.cluster, nodes.join(", "));
     }
     for line in config.webhooks.summary() {
-        let _ = writeln!(text, "Back end    {line}");
+        let _ = writeln!(text, "Backend     {line}");
     }
     if !config.token_auth && config.access.allowed_origins.0.is_empty() {
-        text += "Note        any web page that a person of this network opens can log in at the WebSocket port: --token-auth wants \
-                 tokens, --allowed-origins names the pages\n";
+        text += "Note        without --token-auth, any web page in a browser can log in through the WebSocket port.\n\
+                 \x20           Set --allowed-origins to accept only your own pages.\n";
     }
     print_line(&text);
+    if !config.token_auth
+        && let Some(exposure) = client_port_exposure(addrs)
+    {
+        warn(&format!(
+            "client ports {exposure} without token authentication.\n\
+             \x20           Anyone who can reach them can log in as any user.\n\
+             \x20           Set --token-auth, or bind --tcp-addr and --ws-addr to 127.0.0.1."
+        ));
+    }
     config.webhooks.warnings().for_each(|warning| warn(&warning));
     if let Some(address) =
         [&advertised.tcp_addr, &advertised.ws_addr, &advertised.wss_addr].into_iter().find(|a| is_placeholder(a))
     {
         warn(&format!(
-            "clients are told to connect to {address}, which looks like a placeholder: set external.ip, \
-             or the address below external, to where they reach this server."
+            "the advertised address {address} looks like a placeholder.\n\
+             \x20           Set external.ip, or the matching external.* key, to an address that clients can reach."
         ));
     }
     if !addrs.http.ip().is_loopback() && config.manager_token.is_none() {
         warn(
-            "the HTTP API is open to the network, and whoever reaches it may do everything: set --manager-token, or keep it behind a firewall.",
+            "the HTTP API is reachable from the network without authentication.\n\
+             \x20           Anyone who can reach it has full access. Set --manager-token, or use a firewall.",
         );
     }
 }
 
-/// Where the console is, and who gets in.
+/// Describes how the client ports are exposed to other hosts. Returns `None` if all of them listen on loopback.
+fn client_port_exposure(addrs: ListenAddrs) -> Option<&'static str> {
+    let ports = [Some(addrs.tcp), Some(addrs.websocket), addrs.tls_tcp, addrs.wss];
+    if ports.iter().flatten().any(|addr| addr.ip().is_unspecified()) {
+        Some("listen on all interfaces")
+    } else if ports.iter().flatten().any(|addr| !addr.ip().is_loopback()) {
+        Some("are reachable from the network")
+    } else {
+        None
+    }
+}
+
+/// Returns the banner line with the console's URL and how to sign in, or an empty string if the console is disabled.
 fn console_line(config: &NodeConfig, addr: Option<SocketAddr>) -> String {
     let Some(options) = &config.console else { return String::new() };
     let Some(addr) = addr else {
         return format!(
-            "warning     there is no console: {} is taken. Choose another with --manager-addr.\n",
+            "warning     there is no console because {} is in use. Set --manager-addr to another address.\n",
             wukong_http::console::DEFAULT_ADDR
         );
     };
     let login_hint = match (options.accounts.is_empty(), &config.manager_token) {
-        (false, _) => "sign in with an account of auth.users".to_owned(),
+        (false, _) => "sign in with an account from auth.users".to_owned(),
         (true, Some(_)) => format!("sign in as {} with the manager token", config.manager_uid),
-        (true, None) => "open to this machine only; others need an account in auth.users".to_owned(),
+        (true, None) => "this host only; add an account to auth.users to allow other hosts".to_owned(),
     };
     format!(
         "Console     {}://{} ({login_hint})\n",
@@ -119,7 +146,8 @@ fn console_line(config: &NodeConfig, addr: Option<SocketAddr>) -> String {
     )
 }
 
-/// What samples have where an address belongs: `${EXTERNAL_IP}`, `your-server-ip`, `xx.xx.xx.xx`, `im.example.com`, `0.0.0.0`.
+/// Returns `true` if `address` looks like a placeholder from a sample configuration, such as `${EXTERNAL_IP}`,
+/// `your-server-ip`, `xx.xx.xx.xx`, `im.example.com` or `0.0.0.0`.
 fn is_placeholder(address: &str) -> bool {
     match Host::from_address(address) {
         None => !address.is_empty(),
@@ -131,24 +159,25 @@ fn is_placeholder(address: &str) -> bool {
     }
 }
 
-/// The state of the machine, with a remedy for what is not well.
+/// Prints the disk's sync latency, its free space and the open file limit, with a warning and a remedy for each
+/// problem.
 pub fn print_self_check(config: &NodeConfig, files_limit: Option<u64>, budget: FileBudget) {
     match SelfCheck::run(&config.data_dir) {
         Ok(check) => {
             let sync_ms = check.sync.p50.as_secs_f64() * 1e3;
             let free_gib = check.space.available as f64 / (1_u64 << 30) as f64;
             print_line(&format!(
-                "disk        a synced write takes {sync_ms:.2} ms (median of 32), {free_gib:.1} GiB free"
+                "disk        sync latency {sync_ms:.2} ms (median of 32 writes), {free_gib:.1} GiB free"
             ));
             let reserve = config.storage.reserve_bytes;
             [check.space.warning(reserve), check.sync.warning()].into_iter().flatten().for_each(|w| warn(&w));
         }
-        Err(e) => warn(&format!("the disk of the data directory could not be checked: {e}")),
+        Err(e) => warn(&format!("failed to check the disk of the data directory: {e}")),
     }
     match files_limit {
-        None => print_line("files       no limit of open files"),
+        None => print_line("files       no limit on open files"),
         Some(n) => print_line(&format!(
-            "files       {n} may be open at once, enough for {} connections of clients and {} of the HTTP API",
+            "files       open file limit {n}: enough for {} client and {} HTTP API connections",
             budget.clients, budget.api
         )),
     }
@@ -160,7 +189,7 @@ pub fn print_self_check(config: &NodeConfig, files_limit: Option<u64>, budget: F
     }
 }
 
-/// Says which members are missing, whenever that changes. Never returns.
+/// Prints the nodes to which this node has no link, each time that set changes. Never returns.
 pub async fn report_missing_peers(node: &Node) {
     let mut reported = Vec::new();
     loop {
@@ -169,7 +198,7 @@ pub async fn report_missing_peers(node: &Node) {
         let missing: Vec<String> = unlinked.map(|peer| format!("node {} at {}", peer.node, peer.addr)).collect();
         if missing != reported && !missing.is_empty() {
             print_line(&format!(
-                "cluster     waiting for a majority of each slot; there is no link to {}",
+                "cluster     waiting for a majority of each slot's replicas; no link to {}",
                 missing.join(" and ")
             ));
         }
@@ -177,10 +206,12 @@ pub async fn report_missing_peers(node: &Node) {
     }
 }
 
-/// It serves now: what to try. Without TLS, which this machine does not need: a certificate seldom names 127.0.0.1.
+/// Prints the "Ready" line and commands to try.
+///
+/// The suggested addresses do not use TLS: local connections do not need it, and certificates rarely cover 127.0.0.1.
 pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) {
     let addrs = node.listen_addrs;
-    let program = std::env::args().next().unwrap_or_else(|| "wukongim".to_owned());
+    let program = program_name();
     let mut extra_flags = String::new();
     if addrs.tcp.port() != TCP_PORT {
         let _ = write!(extra_flags, " --addr {}", local_addr(addrs.tcp));
@@ -192,18 +223,36 @@ pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) 
         extra_flags += " --token TOKEN";
     }
     let page =
-        addrs.demo.map(|addr| format!("in a browser:\n\n    http://{}/\n\nor ", local_addr(addr))).unwrap_or_default();
+        addrs.demo.map(|addr| format!("Open the chat page in a browser:\n\n    http://{}/\n\n", local_addr(addr))).unwrap_or_default();
     print_line(&format!(
-        "\nReady after {:.2} s. What to try next, {page}in two more terminals:\n\n    \
+        "\nReady after {:.2} s.\n\n{page}\
+         Chat from two other terminals:\n\n    \
          {program} chat --uid alice --to bob{extra_flags}\n    \
-         {program} chat --uid bob --to alice{extra_flags}\n\n    \
+         {program} chat --uid bob --to alice{extra_flags}\n\n\
+         Check the HTTP API:\n\n    \
          curl http://{}/health\n",
         elapsed.as_secs_f64(),
         local_addr(addrs.http)
     ));
 }
 
-/// An address under which this machine reaches itself.
+/// Returns a short command that starts this binary: `wukongim` if `PATH` resolves to it, else `./wukongim` if that is
+/// the same file, else the name by which it was invoked.
+fn program_name() -> String {
+    let this_binary = env::current_exe().and_then(fs::canonicalize).ok();
+    let is_this_binary = |path: &Path| fs::canonicalize(path).is_ok_and(|path| Some(path) == this_binary);
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let installed = env::split_paths(&search_path).map(|dir| dir.join("wukongim")).find(|path| path.is_file());
+    if installed.is_some_and(|path| is_this_binary(&path)) {
+        "wukongim".to_owned()
+    } else if is_this_binary(Path::new("./wukongim")) {
+        "./wukongim".to_owned()
+    } else {
+        env::args().next().unwrap_or_else(|| "wukongim".to_owned())
+    }
+}
+
+/// Returns the address at which this host reaches a listener: 127.0.0.1 if the listener is bound to all interfaces.
 fn local_addr(addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() { format!("127.0.0.1:{}", addr.port()) } else { addr.to_string() }
 }

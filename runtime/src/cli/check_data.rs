@@ -1,4 +1,4 @@
-//! `wukongim check-data`: whether what is on disk is whole.
+//! The `wukongim check-data` command: an offline integrity check of a data directory.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -8,19 +8,23 @@ use wukong_storage::{CheckReport, DATA_LOSS_REMEDY, check_data};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks a data directory
+/// Check the integrity of a data directory
 ///
-/// Reads every row of it, verifies checksums and formats, that no message is missing between the first and the last one of
-/// each channel, and that what points at a message finds it. Nothing is changed. The server must not be running.
-/// Exit codes: 0 all is well, 1 something is wrong, or it could not be checked.
+/// Reads every row and verifies its checksum and format. Also checks that no channel has a gap
+/// between its first and last message, and that every reference to a message resolves.
+///
+/// The check is read-only. Stop the server before you run it.
+///
+/// Exit codes: 0 no problems, 1 problems found or the check could not run.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// The data directory, as `wukongim run` names it at its start
+    /// Data directory, as printed by `wukongim run` at startup
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
+/// Runs the check. Prints progress to standard error and the report to standard output.
 pub fn run(args: &Args) -> ExitCode {
     let started_at = Instant::now();
     let mut last_printed = started_at;
@@ -38,7 +42,7 @@ pub fn run(args: &Args) -> ExitCode {
                 identity.node,
                 identity.store.0
             );
-            // Whoever has read enough of it may be gone.
+            // Ignore errors: the reader may have closed the pipe.
             let _ = std::io::stdout().write_all((text + &format_report(&report)).as_bytes());
             if report.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
@@ -52,34 +56,37 @@ pub fn run(args: &Args) -> ExitCode {
 fn format_report(report: &CheckReport) -> String {
     let mut lines = vec![format!("slots       {}", report.slots)];
     lines.extend(report.rows.iter().map(|(kind, count)| format!("{count:>11} {kind}")));
-    lines.extend(report.notes.iter().map(|note| format!("remark      {note}")));
+    lines.extend(report.notes.iter().map(|note| format!("note        {note}")));
     lines.extend(report.problems.iter().map(|problem| format!("PROBLEM     {problem}")));
     let omitted = report.problem_count - report.problems.len() as u64;
     if omitted > 0 {
         lines.push(format!("            and {omitted} more"));
     }
     if report.problem_count == 0 {
-        lines.push("All is well.".to_owned());
+        lines.push("No problems found.".to_owned());
     } else {
         lines.extend(remedies(report));
     }
     lines.join("\n") + "\n"
 }
 
+/// Returns the closing lines of a report with problems: a summary and advice on recovery.
 fn remedies(report: &CheckReport) -> impl Iterator<Item = String> {
     let files: Vec<&str> = report.corrupt_files.iter().map(String::as_str).collect();
     let corrupt_files = (!files.is_empty()).then(|| {
         format!(
-            "Damaged: {}. If a backup holds a file of the same name and size, put it back, and nothing is lost: these files never \
-             change. Else:",
+            "Corrupt files: {}. These files are immutable, so if a backup has a file with the same name and size, \
+             copy it back and no data is lost. Otherwise:",
             files.join(", ")
         )
     });
     let summary = format!(
-        "{} problems. The server starts with this data, serves what it can read, and never a row that fails its check.",
+        "{} problem(s) found. The server can start with this data: it serves the readable rows and never a corrupt one.",
         report.problem_count
     );
-    let advice =
-        format!("Keep a copy of the folder and check the disk. {DATA_LOSS_REMEDY}, or go on without what is damaged.");
+    let advice = format!(
+        "Keep a copy of the directory and check the disk. {DATA_LOSS_REMEDY}. \
+         You can also continue without the corrupt data."
+    );
     [Some(summary), corrupt_files, Some(advice)].into_iter().flatten()
 }

@@ -1,4 +1,4 @@
-//! `wukongim cluster`: the routes below /cluster for a terminal.
+//! The `wukongim cluster` command: a terminal client for the `/cluster` routes of the HTTP API.
 
 use super::hooks::{format_api_error, format_cell, format_table, get_json};
 use serde_json::{Value, json};
@@ -8,54 +8,58 @@ use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_util::limits::SLOTS;
 
-/// The exit code of `status` when a node or a leader is missing.
+/// Exit code of `status` if a node is not ready or a slot has no leader.
 const EXIT_DEGRADED: u8 = 3;
 
-/// Shows the nodes of a cluster and who leads its slots, as one node sees them
+/// Show the nodes and slot leaders of a cluster, or transfer a slot
 ///
 ///   wukongim cluster status
 ///   wukongim cluster nodes --http 10.0.0.2:5001
 ///   wukongim cluster transfer 17 --to 1002
 ///
-/// Exit codes: 0 done, 1 the server refused or cannot be reached, 2 wrong options, 3 `status` misses a node or a leader.
+/// The output is the view of the node at --http.
+///
+/// Exit codes: 0 success, 1 request rejected or server unreachable, 2 invalid options,
+/// 3 `status` found a node that is not ready or a slot without a leader.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
     #[command(subcommand)]
     action: Option<Action>,
 
-    /// The HTTP API of any node
+    /// HTTP API address of any node
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     http: String,
 
-    /// The manager token, where the HTTP API asks for one
+    /// Manager token, if the HTTP API requires one
     #[arg(long, global = true, value_name = "TOKEN", env = "WK_MANAGERTOKEN", hide_env_values = true)]
     manager_token: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 enum Action {
-    /// Whether all is well, and what is not (the default)
+    /// Show the health of the cluster (default)
     Status,
-    /// The nodes with their addresses
+    /// List the nodes and their addresses
     Nodes,
-    /// The leader of each slot; 0: it has none
+    /// List the leader of each slot; 0 means no leader
     Slots,
-    /// Has another node lead a slot
+    /// Transfer the leadership of a slot to another node
     Transfer {
-        /// As `slots` shows it
+        /// Slot ID, as shown by `wukongim cluster slots`
         #[arg(value_parser = clap::value_parser!(u16).range(0..=i64::from(SLOTS) - 1))]
         slot: u16,
-        /// A node that has a replica of it
+        /// ID of the new leader; it must have a replica of the slot
         #[arg(long, value_name = "NODE")]
         to: u16,
     },
 }
 
+/// Runs `wukongim cluster` and prints the result.
 pub fn run(args: &Args) -> ExitCode {
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let result = execute(&api, args.action.unwrap_or(Action::Status));
-    // Whoever has read enough of it may be gone.
+    // Ignore errors: the reader may have closed the pipe.
     let _ = match &result {
         Ok((text, _)) => writeln!(std::io::stdout(), "{text}"),
         Err(error) => writeln!(std::io::stderr(), "wukongim: {}", format_api_error(error, &args.http)),
@@ -63,7 +67,7 @@ pub fn run(args: &Args) -> ExitCode {
     ExitCode::from(result.map_or(1, |(_, code)| code))
 }
 
-/// What to print, and the exit code.
+/// Performs `action` and returns the text to print and the exit code.
 fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     let fetch_status = || get_json(api, "/cluster/status");
     let list = |name: &str, columns| Ok((format_table(&fetch_status()?[name], columns).unwrap_or_default(), 0));
@@ -73,32 +77,34 @@ fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
         Action::Slots => list("slots", "id leader_id"),
         Action::Transfer { slot, to } => {
             api.post("/cluster/transfer", &json!({"slot": slot, "node_id": to}))?;
-            Ok((format!("Slot {slot} was handed to node {to}."), 0))
+            Ok((format!("Transferred slot {slot} to node {to}."), 0))
         }
     }
 }
 
+/// Describes the cluster slot, which stores the members, the shared settings and the feature level.
 fn format_cluster_slot(slot: &Value) -> String {
     let (stored, leader) = (&slot["stored"], &slot["leader_id"]);
     let contents = stored["members"].as_array().map_or_else(
-        || "none at this node".to_owned(),
+        || "none on this node".to_owned(),
         |members| {
             let (revision, level) = (&stored["settings_revision"], &stored["feature_level"]);
-            format!("{} members, settings of revision {revision}, features of level {level}", members.len())
+            format!("{} members, settings revision {revision}, feature level {level}", members.len())
         },
     );
     let leader = if leader == 0 { "none".to_owned() } else { leader.to_string() };
-    format!("Stored state: {contents}. The nodes {} vote on it, and {leader} leads.\n", slot["voters"])
+    format!("Stored state: {contents}. Voters: {}. Leader: {leader}.\n", slot["voters"])
 }
 
+/// Formats the response of `GET /cluster/status` and returns it with the exit code.
 fn format_status(state: &Value) -> (String, u8) {
     let count_healthy = |name: &str, is_healthy: fn(&Value) -> bool| {
         let rows = state[name].as_array().map_or(&[][..], Vec::as_slice);
         format!("{} of {} {name}", rows.iter().filter(|row| is_healthy(row)).count(), rows.len())
     };
     let heading = match format_cell(&state["cluster_id"]) {
-        id if id.is_empty() => format!("Node {} serves alone", state["node_id"]),
-        id => format!("Cluster {id}, as node {} sees it", state["node_id"]),
+        id if id.is_empty() => format!("Node {} is standalone", state["node_id"]),
+        id => format!("Cluster {id}, as seen by node {}", state["node_id"]),
     };
     let (nodes, slots) =
         (count_healthy("nodes", |n| n["state"] == "ready"), count_healthy("slots", |s| s["leader_id"] != 0));

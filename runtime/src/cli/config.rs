@@ -1,6 +1,9 @@
-//! The options of `wukongim run`. Each is also an environment variable and a key of the configuration file; those the
-//! reference has keep its names (webhooks-and-config 4), so that an existing deployment goes on with them.
+//! The options of `wukongim run` and their conversion to a `NodeConfig`.
+//!
+//! Options can also be set as environment variables and as keys of the configuration file. Settings that exist in
+//! upstream WuKongIM keep their upstream names (webhooks-and-config 4), so existing deployments continue to work.
 
+use super::help::{ACCESS, ADVERTISED, CLUSTER, DEBUGGING, GENERAL, LIMITS, LISTENERS, MESSAGING, STORAGE};
 use super::manager::ManagerArgs;
 use super::monitor::MonitorArgs;
 use super::peers::{MembershipArgs, PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_seed};
@@ -24,19 +27,26 @@ use wukong_storage::{ClusterId, FaultInjection, StorageOptions};
 use wukong_util::access::{AccessConfig, Host, Origin, Origins, Subnet, TrustedProxies};
 use wukong_util::limits::SHARDS_MAX;
 
+/// Default TCP port for clients.
 pub const TCP_PORT: u16 = 5100;
+/// Default port of the HTTP API.
 pub const HTTP_PORT: u16 = 5001;
 
-/// Runs the server
+/// Run the server
 ///
-/// Nothing needs to be configured: clients connect to port 5100 (TCP) or 5200 (WebSocket), data goes to
-/// ./wukongim-data, and the HTTP API for your back end listens on this machine only.
+/// No configuration is required. By default, clients connect to port 5100 (TCP) or 5200 (WebSocket),
+/// data is stored in ./wukongim-data, and the HTTP API for your backend listens on 127.0.0.1:5001.
 ///
-/// Every option can also be given as the environment variable shown with it, or in a YAML file: the option wins over the
-/// variable, the variable over the file. `wukongim config` shows what results and where it comes from.
-/// Ctrl-C or SIGTERM stops the server: what was accepted is finished and stored first. A second one ends it at once. SIGHUP does
-/// the same when the terminal goes that the server was started in. Else it reloads certificates, the log level and limits.
-/// Exit codes: 0 stopped, 1 could not start, 2 wrong options, 70 the disk failed.
+/// Options can also be set with the environment variable or the YAML key shown below each of them.
+/// Flags override variables, and variables override the file. `wukongim config` prints the effective
+/// configuration and the source of each value.
+///
+/// Signals:
+///   SIGINT, SIGTERM  Finish and store accepted work, then exit. A second signal exits immediately.
+///   SIGHUP           Reload certificates, the log level and limits. If the server was started in
+///                    a terminal, SIGHUP means that the terminal was closed, and the server stops.
+///
+/// Exit codes: 0 stopped, 1 failed to start, 2 invalid options, 70 disk failure.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct RunArgs {
@@ -294,7 +304,7 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    /// What to log.
+    /// Returns the log filter: `--log` if it is set, else the filter that matches upstream's numeric level.
     pub fn log_spec(&self) -> &str {
         let by_level = match self.log_level {
             1 => "debug",
@@ -305,8 +315,10 @@ impl RunArgs {
         self.log.as_deref().unwrap_or(by_level)
     }
 
+    /// Builds the node's configuration from the options.
+    ///
     /// # Errors
-    /// Options that do not go together, with what to do.
+    /// Fails if options conflict or are incomplete. The message says how to fix them.
     pub fn node_config(&self) -> Result<NodeConfig, String> {
         let data_dir = match (&self.data_dir, &self.root_dir) {
             (Some(dir), _) => dir.clone(),
@@ -323,7 +335,7 @@ impl RunArgs {
         let node_id = NodeId(self.node_id);
         let members = MembershipArgs { node: node_id, peers: &self.peers, seeds: &self.seeds, count: self.nodes };
         let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
-        // An empty one would be shown by everybody.
+        // An empty token would match any request, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let shards = self.shards.unwrap_or_else(default_shards);
@@ -393,6 +405,7 @@ impl RunArgs {
         Ok(timeouts)
     }
 
+    /// Returns `true` if `--test-unsafe-no-sync` is set.
     pub fn unsafe_no_sync(&self) -> bool {
         self.test_unsafe_no_sync
     }
@@ -402,52 +415,53 @@ fn default_shards() -> u8 {
     shards_for(std::thread::available_parallelism().map_or(1, usize::from))
 }
 
-/// The storage thread, the kernel and the HTTP API want some time too: with few processors one is left to them.
+/// Returns the default shard count. With fewer than four CPUs, one is left for the storage thread, the HTTP API and the
+/// kernel.
 fn shards_for(cpus: usize) -> u8 {
     let shards = if cpus < 4 { cpus.saturating_sub(1) } else { cpus };
     shards.clamp(1, usize::from(SHARDS_MAX)) as u8
 }
 
-/// `host:port`, `:port`, or with the scheme that the reference's configuration has in front.
+/// Parses `host:port` or `:port`, optionally prefixed with a URL scheme as in upstream's configuration.
 pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     let bare = ["tcp://", "ws://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
     if let Some(port) = bare.strip_prefix(':').and_then(|p| p.parse().ok()) {
         return Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port));
     }
     let resolved =
-        bare.to_socket_addrs().map_err(|e| format!("{e}; give an address and a port, like 0.0.0.0:{TCP_PORT}"))?;
-    // A name may stand for several addresses; the first IPv4 one is what people mean by localhost.
+        bare.to_socket_addrs().map_err(|e| format!("{e}; expected a host and a port, such as 0.0.0.0:{TCP_PORT}"))?;
+    // A name can resolve to several addresses. Prefer IPv4, which is what users expect of `localhost`.
     let addrs: Vec<SocketAddr> = resolved.collect();
-    addrs.iter().find(|a| a.is_ipv4()).or(addrs.first()).copied().ok_or_else(|| "the name has no address".to_owned())
+    addrs.iter().find(|a| a.is_ipv4()).or(addrs.first()).copied().ok_or_else(|| "the host name does not resolve to an address".to_owned())
 }
 
-/// What `--log` takes.
+/// Validates the value of `--log`.
 fn parse_log_spec(text: &str) -> Result<String, String> {
     log_filter(text).map(|_| text.to_owned()).map_err(|e| format!("{e}; try info"))
 }
 
-/// What is logged.
+/// Parses a log filter such as `info,wukong_http=debug` and adds the built-in directives.
 ///
 /// # Errors
-/// It is no filter.
+/// Fails if a comma-separated part is neither a level nor `MODULE=LEVEL`.
 pub fn log_filter(text: &str) -> Result<Targets, String> {
-    // The library would take a misspelt level for a module, and log nothing else.
+    // `Targets` would parse a misspelled level as a module name and then log nothing else.
     if let Some(word) = text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
-        return Err(format!("{word:?} is none of error, warn, info, debug, trace and off, nor MODULE=LEVEL"));
+        return Err(format!("{word:?} is not a log level (error, warn, info, debug, trace, off) or MODULE=LEVEL"));
     }
-    // The HTTP/2 library warns of each odd frame, and whoever reaches the port between nodes may send thousands. A filter that names
-    // `h2` still decides.
+    // `h2` logs a warning for each malformed frame, so a client of the peer port could flood the log. A directive for
+    // `h2` in `text` overrides this default.
     format!("h2=error,{}=info,{text}", super::reload::LOG_TARGET).parse::<Targets>().map_err(|e| e.to_string())
 }
 
-/// A uid that clients may have.
+/// Parses a uid that is valid for clients.
 fn parse_uid(text: &str) -> Result<String, String> {
     check_uid(text)
         .map(|()| text.to_owned())
-        .map_err(|_| "no uid: it is empty, too long, or has one of @ # &".to_owned())
+        .map_err(|_| "a uid must not be empty or too long, and must not contain @, # or &".to_owned())
 }
 
-/// A number of bytes, with a unit if there is one.
+/// Parses a byte count with an optional unit. All units are binary: `1k`, `1KB` and `1KiB` are 1,024 bytes.
 pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[digits.len()..].to_ascii_lowercase().trim_end_matches("ib").trim_end_matches('b') {
@@ -456,13 +470,13 @@ pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
         "m" => 20,
         "g" => 30,
         "t" => 40,
-        unit => return Err(format!("{unit} is no unit; give bytes, or a number with KiB, MiB or GiB")),
+        unit => return Err(format!("unknown unit {unit}; use a number of bytes, or a number with KiB, MiB or GiB")),
     };
-    let number = digits.trim().parse::<u64>().map_err(|e| format!("{e}; give a number like 512MiB"))?;
-    number.checked_mul(1 << shift).ok_or_else(|| "that is more than can be".to_owned())
+    let number = digits.trim().parse::<u64>().map_err(|e| format!("{e}; expected a size such as 512MiB"))?;
+    number.checked_mul(1 << shift).ok_or_else(|| "the size is too large".to_owned())
 }
 
-/// `wukongim run`, as it is parsed.
+/// Returns the clap definition of `wukongim run`.
 pub fn run_command() -> clap::Command {
     RunArgs::augment_args(clap::Command::new("run"))
 }

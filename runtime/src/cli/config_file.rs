@@ -1,13 +1,15 @@
-//! A configuration file: YAML, read into keys with their places.
+//! Parses the YAML configuration file into a flat list of dotted keys with their values and line numbers.
 
 use marked_yaml::{LoadError, Node, parse_yaml_with_options, types::MarkedScalarNode};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Where a value stands.
+/// The origin of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
+    /// A line of a configuration file. `line` starts at 1; 0 means unknown.
     File { path: PathBuf, line: usize },
+    /// The environment variable with this name.
     EnvVar(String),
 }
 
@@ -21,36 +23,37 @@ impl fmt::Display for Source {
     }
 }
 
-/// A key as it stands in the file, its sections joined by dots.
+/// One key of the configuration file with its values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// The key as written in the file, with its sections joined by dots.
     pub key: String,
-    /// Several for a YAML sequence.
+    /// One value for a scalar, or one per element of a YAML sequence.
     pub values: Vec<String>,
     pub shape: ValueShape,
     pub source: Source,
 }
 
-/// What stands behind a key.
+/// The YAML structure of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueShape {
     Scalar,
     List,
-    /// A list of something else than values, as no key of ours has it.
+    /// A sequence that contains mappings or sequences. No supported key accepts this.
     Nested,
 }
 
-/// The keys of a file, in its order; a key without a value is left out.
+/// Returns the keys of a file in file order. Keys without a value are omitted. `path` is used only for reporting.
 ///
 /// # Errors
-/// It is not YAML, or something else than keys with values.
+/// Fails if `text` is not valid YAML, is not a mapping, or has duplicate keys.
 pub fn parse(path: &Path, text: &str) -> Result<Vec<Entry>, String> {
-    // Editors of Windows begin a file with a byte order mark.
+    // Some Windows editors start a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let options = marked_yaml::LoaderOptions::default().error_on_duplicate_keys(true);
     let tree = match parse_yaml_with_options(0, text, options) {
         Ok(tree) => tree,
-        // An empty file says nothing, which is no mistake.
+        // An empty file is valid and sets nothing.
         Err(LoadError::TopLevelMustBeMapping(_)) if text.lines().all(is_blank_line) => return Ok(Vec::new()),
         Err(e) => return Err(format!("{}: {e}", path.display())),
     };
@@ -63,6 +66,7 @@ fn is_blank_line(line: &str) -> bool {
     line.trim().is_empty() || line.trim_start().starts_with('#') || line == "---"
 }
 
+/// Appends an entry for each leaf under `node`. `key` is the dotted path of `node`.
 fn flatten(path: &Path, key: &str, node: &Node, entries: &mut Vec<Entry>) {
     let line = node.span().start().map_or(0, marked_yaml::Marker::line);
     let source = Source::File { path: path.to_path_buf(), line };
@@ -86,7 +90,7 @@ fn flatten(path: &Path, key: &str, node: &Node, entries: &mut Vec<Entry>) {
     }
 }
 
-/// Nothing, `~` and "" are no value (webhooks-and-config 4).
+/// Returns the text of a scalar, or `None` if it is empty or null, which both mean "not set" (webhooks-and-config 4).
 fn scalar_value(scalar: &MarkedScalarNode) -> Option<String> {
     let text = scalar.as_str();
     let is_null = scalar.may_coerce() && matches!(text, "~" | "null" | "Null" | "NULL");

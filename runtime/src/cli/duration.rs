@@ -1,34 +1,36 @@
-//! Settings that are times (webhooks-and-config 4).
+//! Parsers for duration settings (webhooks-and-config 4).
 
 use std::time::Duration;
 
-/// Nanoseconds of each unit.
+/// Each unit suffix with its length in nanoseconds.
 const UNITS: [(&str, f64); 8] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9), ("d", 86_400e9)];
-/// Timers know nothing finer.
+/// The resolution of the timers.
 const DURATION_MIN: Duration = Duration::from_millis(1);
-/// So that no deadline overflows.
+/// Ten years. The limit prevents overflow when deadlines are computed.
 const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
-/// A time as Go writes it, and `d` for days: `500ms`, `1.5s`, `2h45m`, `7d`. A bare number is nanoseconds, as in the reference.
+/// Parses a duration in Go syntax, extended with `d` for days: `500ms`, `1.5s`, `2h45m`, `7d`. A number without a unit
+/// means nanoseconds, as in upstream WuKongIM.
 ///
 /// # Errors
-/// It is something else, or not between a millisecond and ten years.
+/// Fails if the syntax is invalid or the duration is not between one millisecond and ten years.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = text.parse().ok().or_else(|| parse_nanos(text)).map(Duration::from_nanos);
     time.filter(|time| (DURATION_MIN..=DURATION_MAX).contains(time))
-        .ok_or_else(|| "give a time from 1ms to 3650d with its unit, like 500ms, 10s, 2h45m or 1d".to_owned())
+        .ok_or_else(|| "expected a duration from 1ms to 3650d with a unit, such as 500ms, 10s, 2h45m or 1d".to_owned())
 }
 
 /// Parses `NAME=TIME`.
 ///
 /// # Errors
-/// The `=` is missing, or [`duration`] rejects the time.
+/// Fails if the `=` is missing or [`parse_duration`] rejects the time.
 pub fn parse_named_duration(text: &str) -> Result<(String, Duration), String> {
-    let (name, time) = text.split_once('=').ok_or("give a name and a time, like send=2s")?;
+    let (name, time) = text.split_once('=').ok_or("expected NAME=TIME, such as send=2s")?;
     Ok((name.to_owned(), parse_duration(time)?))
 }
 
+/// Sums a sequence of number and unit pairs, in nanoseconds. Returns `None` on invalid syntax.
 fn parse_nanos(mut rest: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut sum = 0.0;

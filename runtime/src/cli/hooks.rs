@@ -1,4 +1,5 @@
-//! `wukongim hooks`: the routes below /hooks for a terminal.
+//! The `wukongim hooks` command: a terminal client for the `/hooks` routes of the HTTP API. Other commands share its
+//! table and error formatting.
 
 use serde_json::{Value, json};
 use std::io::Write as _;
@@ -7,61 +8,68 @@ use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 
-/// Shows how webhooks and other receivers do, and handles their dead letters
+/// Show the delivery status of webhooks and other receivers, and manage dead letters
 ///
-/// A dead letter is something that a receiver failed on again and again. It is kept, and not tried any more until you say so:
+/// A dead letter holds events whose delivery failed repeatedly. The server keeps it, but does not
+/// retry it until you request that:
 ///
 ///   wukongim hooks list
 ///   wukongim hooks show 12-3456-0
 ///   wukongim hooks retry --all
 ///
-/// The server has to run. Exit codes: 0 done, 1 the server refused or cannot be reached, 2 wrong options.
+/// The server must be running.
+///
+/// Exit codes: 0 success, 1 request rejected or server unreachable, 2 invalid options.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
     #[command(subcommand)]
     action: Option<Action>,
 
-    /// The server's HTTP API
+    /// HTTP API address of the server
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     http: String,
 
-    /// The manager token, where the HTTP API asks for one
+    /// Manager token, if the HTTP API requires one
     #[arg(long, global = true, value_name = "TOKEN", env = "WK_MANAGERTOKEN", hide_env_values = true)]
     manager_token: Option<String>,
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
-    /// What waits for each receiver, and why its last call failed (the default)
+    /// Show each receiver's pending events and last error (default)
     Status,
-    /// Lists dead letters
+    /// List dead letters
     List {
-        /// At most so many
+        /// Maximum number of dead letters to list
         #[arg(long, value_name = "1..1000", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
-        /// Those behind this one
+        /// Start after the dead letter with this ID
         #[arg(long, value_name = "ID")]
         after: Option<DeadLetterId>,
     },
-    /// Shows a dead letter as JSON, with what the receiver was to be told
-    Show { id: DeadLetterId },
-    /// Has dead letters tried again
+    /// Print a dead letter as JSON, including the undelivered events
+    Show {
+        /// Dead letter ID, as shown by `wukongim hooks list`
+        id: DeadLetterId,
+    },
+    /// Retry the delivery of dead letters
     Retry(DeadLetterSelector),
-    /// Forgets dead letters for good; the messages themselves stay
+    /// Delete dead letters permanently; the stored messages are not affected
     Drop(DeadLetterSelector),
 }
 
 #[derive(Clone, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct DeadLetterSelector {
-    /// As `list` shows it
+    /// Dead letter ID, as shown by `wukongim hooks list`
     id: Option<DeadLetterId>,
-    /// Every dead letter
+    /// Select all dead letters
     #[arg(long)]
     all: bool,
 }
 
+/// Runs `wukongim hooks` and prints the result.
 pub fn run(args: &Args) -> ExitCode {
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let result = match &args.action {
@@ -71,13 +79,13 @@ pub fn run(args: &Args) -> ExitCode {
             get_json(&api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
         }
         Some(Action::Retry(selector)) => {
-            update_dead_letters(&api, "/hooks/retry", selector).map(|n| format!("{n} will be tried again"))
+            update_dead_letters(&api, "/hooks/retry", selector).map(|n| format!("{n} will be retried"))
         }
         Some(Action::Drop(selector)) => {
             update_dead_letters(&api, "/hooks/drop", selector).map(|n| format!("{n} dropped"))
         }
     };
-    // Whoever has read enough of it may be gone.
+    // Ignore errors: the reader may have closed the pipe.
     let _ = match &result {
         Ok(text) => writeln!(std::io::stdout(), "{}", text.trim()),
         Err(error) => writeln!(std::io::stderr(), "wukongim: {}", format_api_error(error, &args.http)),
@@ -85,18 +93,20 @@ pub fn run(args: &Args) -> ExitCode {
     ExitCode::from(u8::from(result.is_err()))
 }
 
+/// Turns an error of the HTTP API at address `http` into a message for the operator.
 pub(super) fn format_api_error(error: &ApiError, http: &str) -> String {
     match error {
-        ApiError::Status(401, _) => "the server wants its manager token: set WK_MANAGERTOKEN to it".to_owned(),
+        ApiError::Status(401, _) => "the manager token is missing or wrong: set WK_MANAGERTOKEN".to_owned(),
         ApiError::Status(_, body) => {
             serde_json::from_str::<Value>(body).map_or_else(|_| error.to_string(), |v| format_cell(&v["msg"]))
         }
-        _ => format!("{error}. Does the server run, with its HTTP API at {http}? --http names another address."),
+        _ => format!("{error}. Check that the server is running with its HTTP API at {http}, or set --http."),
     }
 }
 
+/// Sends a GET request and parses the response as JSON.
 pub(super) fn get_json(api: &Api, path: &str) -> Result<Value, ApiError> {
-    serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("it is no JSON"))
+    serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("the body is not JSON"))
 }
 
 fn status(api: &Api) -> Result<String, ApiError> {
@@ -110,16 +120,16 @@ fn status(api: &Api) -> Result<String, ApiError> {
     let mut parts: Vec<String> = [feeds, interceptors].into_iter().flatten().collect();
     if parts.is_empty() {
         parts.push(
-            "Nobody is told or asked. --webhook-http-addr or --webhook-grpc-addr of the server names a back end."
+            "No receivers are configured. Start the server with --webhook-http-addr or --webhook-grpc-addr."
                 .into(),
         );
     }
     parts.extend(
         state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", format_cell(text))),
     );
-    // The counts above begin with the process, and letters outlive it.
+    // The counters above reset on restart, but dead letters persist, so query them separately.
     if !get_json(api, "/hooks/dead_letters?limit=1")?["items"][0].is_null() {
-        parts.push("There are dead letters: `wukongim hooks list` shows them.".into());
+        parts.push("There are dead letters. Run `wukongim hooks list` to see them.".into());
     }
     Ok(parts.join("\n\n"))
 }
@@ -134,12 +144,12 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
         ) {
             (None, _) => "There are no dead letters.".to_owned(),
             (Some(table), next) if next.is_empty() => table,
-            (Some(table), next) => format!("{table}\n\nThere may be more: --after {next}"),
+            (Some(table), next) => format!("{table}\n\nThere may be more. Continue with --after {next}"),
         },
     )
 }
 
-/// Gives how many letters it were.
+/// Posts to `path` page by page until all selected dead letters are processed. Returns their number.
 fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<u64, ApiError> {
     let (mut count, mut after) = (0, String::new());
     loop {
@@ -153,7 +163,8 @@ fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> 
     }
 }
 
-/// Users choose ids, so nothing in them may steer a terminal.
+/// Formats a JSON value as a table cell. Control characters are replaced, because users choose IDs and could inject
+/// terminal escape sequences.
 pub(super) fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -163,7 +174,8 @@ pub(super) fn format_cell(value: &Value) -> String {
     }
 }
 
-/// These members of each row, below their names; nothing without rows.
+/// Formats an array of JSON objects as an aligned table. `columns` lists the field names, separated by spaces. Returns
+/// `None` if there are no rows.
 pub(super) fn format_table(rows: &Value, columns: &str) -> Option<String> {
     let rows = rows.as_array().filter(|rows| !rows.is_empty())?;
     let mut lines = vec![String::new(); rows.len() + 1];

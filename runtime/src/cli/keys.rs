@@ -1,33 +1,37 @@
-//! Every key of the configuration, ours and the reference's (webhooks-and-config 5), and what it does here.
+//! The table of all configuration keys, including those of upstream WuKongIM (webhooks-and-config 5). Each key either
+//! sets an option of `wukongim run` or is ignored for a stated reason.
 
 use strsim::normalized_damerau_levenshtein;
 use wukong_hooks::webhook::mask_url;
 
-/// What a key does.
+/// The effect of a key. `id` is the clap ID of the `wukongim run` option that the key sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
-    /// It is this option of `wukongim run`. The text says what holds when nothing sets it and the option has no default.
+    /// An option with one value. `default_text` describes the behavior if the option is not set and has no clap
+    /// default.
     Option { id: &'static str, default_text: &'static str },
-    /// The same for an option that may be given several times.
+    /// A repeatable option. `default_text` describes the behavior if the list is empty.
     List { id: &'static str, default_text: &'static str },
-    /// An option whose value is not to be shown.
+    /// An option whose value is masked in all output.
     Secret { id: &'static str },
-    /// The same for one that may be given several times. A value may hold commas.
+    /// A repeatable option whose values are masked. Values may contain commas.
     SecretList { id: &'static str },
-    /// An option that is a URL, whose password and query are not to be shown.
+    /// A URL option whose password and query are masked.
     Url { id: &'static str },
-    /// The reference has it; here it has no effect, because of this.
+    /// An upstream key that has no effect in this server. The text gives the reason.
     Ignored(&'static str),
 }
 
+/// A key of the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
+    /// The dotted name, such as `external.ip`.
     pub name: &'static str,
     pub kind: KeyKind,
 }
 
 impl Key {
-    /// The option that it sets.
+    /// Returns the clap ID of the option that this key sets, or `None` if the key is ignored.
     pub fn option_id(&self) -> Option<&'static str> {
         match self.kind {
             KeyKind::Option { id, .. }
@@ -39,12 +43,12 @@ impl Key {
         }
     }
 
-    /// It may have several values.
+    /// Returns `true` if the key accepts several values.
     pub fn is_list(&self) -> bool {
         matches!(self.kind, KeyKind::List { .. } | KeyKind::SecretList { .. })
     }
 
-    /// A value of it without what is secret.
+    /// Returns `value` with its secret parts masked.
     pub fn mask(&self, value: &str) -> String {
         match self.kind {
             KeyKind::Secret { .. } | KeyKind::SecretList { .. } => "***".to_owned(),
@@ -53,7 +57,7 @@ impl Key {
         }
     }
 
-    /// `external.ip` is `WK_EXTERNAL_IP` in the environment.
+    /// Returns the name of the key's environment variable, such as `WK_EXTERNAL_IP` for `external.ip`.
     pub fn env_var(&self) -> String {
         format!("WK_{}", self.name.to_uppercase().replace('.', "_"))
     }
@@ -75,42 +79,42 @@ const fn url(name: &'static str, id: &'static str) -> Key {
     Key { name, kind: KeyKind::Url { id } }
 }
 
-/// In the order of `wukongim config`.
+/// The keys that set an option, in the order in which `wukongim config` prints them.
 const SUPPORTED_KEYS: &[Key] = &[
     option("rootDir", "root_dir", "not used"),
-    option("dataDir", "data_dir", "./wukongim-data, or data in rootDir"),
+    option("dataDir", "data_dir", "./wukongim-data, or rootDir/data"),
     option("addr", "tcp_addr", ""),
     option("wsAddr", "ws_addr", ""),
-    option("wssAddr", "wss_addr", "no such port"),
-    option("httpAddr", "http_addr", "127.0.0.1:5001, or 0.0.0.0:5001 with a managerToken"),
+    option("wssAddr", "wss_addr", "disabled"),
+    option("httpAddr", "http_addr", "127.0.0.1:5001, or 0.0.0.0:5001 if managerToken is set"),
     option("tokenAuthOn", "token_auth", ""),
     option("whitelistOffOfPerson", "person_whitelist_off", ""),
     option("disableCMDMessageSync", "disable_cmd_message_sync", ""),
     option("managerUID", "manager_uid", ""),
     secret("managerToken", "manager_token"),
-    list("allowedOrigins", "allowed_origins", "no other web pages"),
-    list("allowedHosts", "allowed_hosts", "addresses, names without a dot, and external.*"),
-    list("trustedProxies", "trusted_proxies", "this machine and private networks"),
-    option("shards", "shards", "one per processor, one fewer below four"),
-    option("eventPoolSize", "webhook_concurrency", "16 for each shard"),
-    option("log", "log", "by logger.level"),
-    option("record", "record", "nothing is recorded"),
+    list("allowedOrigins", "allowed_origins", "no cross-origin API requests"),
+    list("allowedHosts", "allowed_hosts", "IP addresses, host names without a dot, and external.*"),
+    list("trustedProxies", "trusted_proxies", "this host and private networks"),
+    option("shards", "shards", "one per CPU; one fewer with less than 4 CPUs"),
+    option("eventPoolSize", "webhook_concurrency", "16 per shard"),
+    option("log", "log", "derived from logger.level"),
+    option("record", "record", "disabled"),
     option("logger.level", "log_level", ""),
     option("wssConfig.certFile", "cert_file", "none"),
     option("wssConfig.keyFile", "key_file", "none"),
-    option("tls.tcpAddr", "tls_tcp_addr", "no such port"),
+    option("tls.tcpAddr", "tls_tcp_addr", "disabled"),
     list("tls.https", "https", "none"),
-    option("external.ip", "external_ip", "the address of the LAN"),
+    option("external.ip", "external_ip", "the LAN address of this host"),
     option("external.tcpAddr", "external_tcp_addr", "external.ip and the port of addr"),
     option("external.wsAddr", "external_ws_addr", "external.ip and the port of wsAddr"),
-    option("external.wssAddr", "external_wss_addr", "external.ip and the port of wssAddr, if that is set"),
+    option("external.wssAddr", "external_wss_addr", "external.ip and the port of wssAddr, if wssAddr is set"),
     option("external.apiUrl", "external_api_url", "the host of the chat page and the port of httpAddr"),
     option("intranet.tcpAddr", "intranet_tcp_addr", "none"),
     url("webhook.httpAddr", "webhook_http_addr"),
     option("webhook.grpcAddr", "webhook_grpc_addr", "none"),
     list("webhook.focusEvents", "webhook_focus_events", "msg.notify, msg.offline and user.onlinestatus"),
     secret("webhook.secret", "webhook_secret"),
-    option("webhook.caFile", "webhook_ca_file", "the certificates of the system"),
+    option("webhook.caFile", "webhook_ca_file", "the system's CA certificates"),
     option("webhook.msgNotifyEventPushInterval", "webhook_interval", ""),
     option("webhook.msgNotifyEventCountPerPush", "webhook_batch", ""),
     option("webhook.timeout", "webhook_timeout", ""),
@@ -128,7 +132,7 @@ const SUPPORTED_KEYS: &[Key] = &[
     option("beforeSend.timeout", "before_send_timeout", ""),
     list("beforeSend.channelTypes", "before_send_channel_types", "all"),
     option("beforeSend.failOpen", "before_send_fail_open", ""),
-    list("beforeSend.failOpenChannelTypes", "before_send_fail_open_channel_types", "as failOpen says"),
+    list("beforeSend.failOpenChannelTypes", "before_send_fail_open_channel_types", "failOpen applies to all types"),
     url("tokenCheck.httpAddr", "token_check_http_addr"),
     option("tokenCheck.grpcAddr", "token_check_grpc_addr", "none"),
     option("tokenCheck.timeout", "token_check_timeout", ""),
@@ -148,7 +152,7 @@ const SUPPORTED_KEYS: &[Key] = &[
     url("trace.endpoint", "trace_endpoint"),
     option("trace.serviceName", "trace_service_name", ""),
     option("manager.on", "manager_on", ""),
-    option("manager.addr", "manager_addr", "127.0.0.1:5300, if that is free"),
+    option("manager.addr", "manager_addr", "127.0.0.1:5300, if that port is free"),
     Key { name: "auth.users", kind: KeyKind::SecretList { id: "auth_users" } },
     secret("jwt.secret", "jwt_secret"),
     option("jwt.expire", "jwt_expire", ""),
@@ -160,19 +164,19 @@ const SUPPORTED_KEYS: &[Key] = &[
     option("bench.apiEnable", "bench_api_enable", ""),
     secret("bench.apiToken", "bench_api_token"),
     option("demo.on", "demo_on", ""),
-    option("demo.addr", "demo_addr", "127.0.0.1:5172, if that is free"),
-    option("plugin.dir", "plugin_dir", "plugins in rootDir, or else in dataDir"),
-    option("plugin.socketPath", "plugin_socket_path", "a private one, for the plugins in plugin.dir alone"),
+    option("demo.addr", "demo_addr", "127.0.0.1:5172, if that port is free"),
+    option("plugin.dir", "plugin_dir", "rootDir/plugins, or dataDir/plugins"),
+    option("plugin.socketPath", "plugin_socket_path", "a private socket, only for the plugins in plugin.dir"),
     option("plugin.timeout", "plugin_timeout", ""),
     list("plugin.failClosed", "plugin_fail_closed", "none"),
     list("plugin.failOpen", "plugin_fail_open", "none"),
     option("cluster.nodeId", "node_id", ""),
-    option("cluster.id", "cluster_id", "the founder makes one"),
+    option("cluster.id", "cluster_id", "generated by the bootstrap node"),
     option("cluster.settingsRevision", "settings_revision", ""),
     option("cluster.addr", "peer_listen", ""),
-    option("cluster.serverAddr", "peer_addr", "as in cluster.initNodes, or the address of the LAN"),
-    list("cluster.initNodes", "peers", "a node alone"),
-    option("cluster.nodes", "nodes", "as many as cluster.initNodes has"),
+    option("cluster.serverAddr", "peer_addr", "this node's entry in cluster.initNodes, or the LAN address"),
+    list("cluster.initNodes", "peers", "standalone node"),
+    option("cluster.nodes", "nodes", "the length of cluster.initNodes"),
     list("cluster.seed", "seeds", "none"),
     secret("cluster.secret", "cluster_secret"),
     option("cluster.certFile", "cluster_cert_file", "no TLS between nodes"),
@@ -180,10 +184,10 @@ const SUPPORTED_KEYS: &[Key] = &[
     option("cluster.caFile", "cluster_ca_file", "none"),
 ];
 
-/// Keys of the reference that do nothing here, by the reason.
+/// Upstream keys that have no effect in this server, grouped by the reason.
 const IGNORED_KEYS: &[(&str, &[&str])] = &[
     (
-        "the console needs no other service, and auth.users alone says who signs in",
+        "the console needs no external service, and only auth.users controls who can sign in",
         &[
             "external.managerAddr",
             "auth.on",
@@ -195,24 +199,24 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
             "logger.loki.password",
         ],
     ),
-    ("what is logged is chosen with logger.level or log", &["mode", "ginMode", "logger.lineNum"]),
-    ("the log goes to the standard error output", &["logger.dir", "logger.traceMaxMsgCount"]),
-    ("trace.follow and trace.sample choose the messages whose steps are logged", &["logger.traceOn"]),
-    ("spans name their node by its id", &["trace.serviceHostName"]),
-    ("external.ip says it; no public service is asked", &["external.autoGetExternalIP"]),
-    ("clients choose encryption and protocol themselves", &["disableEncryption", "disableJSONRPC"]),
-    ("these switches are for tests of the reference", &["stress", "violent", "pprofOn", "unitTest", "deadlockCheck"]),
-    ("a connection without traffic is closed after 3 minutes", &["connIdleTime"]),
+    ("use log or logger.level to configure logging", &["mode", "ginMode", "logger.lineNum"]),
+    ("the log is written to standard error", &["logger.dir", "logger.traceMaxMsgCount"]),
+    ("use trace.follow and trace.sample to select the messages to trace", &["logger.traceOn"]),
+    ("spans identify their node by its ID", &["trace.serviceHostName"]),
+    ("the server does not query a public IP service; set external.ip", &["external.autoGetExternalIP"]),
+    ("each client chooses its own encryption and protocol", &["disableEncryption", "disableJSONRPC"]),
+    ("only for testing upstream WuKongIM", &["stress", "violent", "pprofOn", "unitTest", "deadlockCheck"]),
+    ("idle connections are always closed after 3 minutes", &["connIdleTime"]),
     (
-        "visitors are those whose uid ends with ___vstr",
+        "a visitor is always a user whose uid ends with ___vstr",
         &["customerService.visitorsOn", "customerService.visitorsSuffix"],
     ),
     (
-        "a message is sent to a connection again every 60 seconds, 5 times at most",
+        "an unacknowledged message is always resent every 60 seconds, at most 5 times",
         &["messageRetry.interval", "messageRetry.scanInterval", "messageRetry.maxCount", "messageRetry.workerCount"],
     ),
     (
-        "conversations are computed when they are read, the latest 10,000 of a user: nothing is buffered or flushed",
+        "a user's latest 10,000 conversations are computed on read, so nothing is buffered or flushed",
         &[
             "conversation.on",
             "conversation.syncInterval",
@@ -226,22 +230,22 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "a call is tried again until webhook.maxRetryAge is over, however often that is",
+        "calls are retried until webhook.maxRetryAge has passed, with no limit on attempts",
         &["webhook.msgNotifyEventRetryMaxCount"],
     ),
-    ("the reference makes no use of it either", &["agent.webhook.maxPushCount", "datasource.channelInfoOn"]),
-    ("the server downloads no programs: put the files into plugin.dir", &["plugin.install"]),
+    ("unused in upstream WuKongIM too", &["agent.webhook.maxPushCount", "datasource.channelInfoOn"]),
+    ("the server does not download plugins; copy the files into plugin.dir", &["plugin.install"]),
     (
-        "nodes learn of each other from cluster.initNodes or cluster.seed, and pass nothing through the HTTP API",
+        "nodes discover each other through cluster.initNodes or cluster.seed, and do not communicate over the HTTP API",
         &["cluster.apiUrl", "cluster.role", "cluster.grpcAddr", "cluster.join"],
     ),
     (
-        "a cluster has 64 slots, each with three replicas",
+        "a cluster always has 64 slots with three replicas each",
         &["cluster.slotCount", "cluster.slotReplicaCount", "cluster.channelReplicaCount"],
     ),
-    ("nothing is imported from a server of version 1", &["oldV1Api", "migrateStartStep"]),
+    ("migration from WuKongIM v1 is not supported", &["oldV1Api", "migrateStartStep"]),
     (
-        "this server has no such part: its queues, pools and caches bound themselves",
+        "this server has no such component, and its queues, pools and caches have built-in limits",
         &[
             "timingWheelTick",
             "timingWheelSize",
@@ -302,11 +306,12 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Keys that set an option, in the order in which they are shown.
+/// Returns the keys that set an option, in display order.
 pub fn supported() -> impl Iterator<Item = &'static Key> {
     SUPPORTED_KEYS.iter()
 }
 
+/// Returns the supported keys, followed by the ignored keys.
 fn all() -> impl Iterator<Item = Key> {
     let ignored = IGNORED_KEYS
         .iter()
@@ -314,17 +319,17 @@ fn all() -> impl Iterator<Item = Key> {
     SUPPORTED_KEYS.iter().copied().chain(ignored)
 }
 
-/// The key of this name, however it is capitalised.
+/// Looks up a key by name, ignoring case.
 pub fn find(name: &str) -> Option<Key> {
     all().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
-/// The key whose variable this is.
+/// Looks up a key by the name of its environment variable.
 pub fn find_by_env_var(env_var: &str) -> Option<Key> {
     all().find(|key| key.env_var() == env_var)
 }
 
-/// A key that begins with this section, as an example of what it holds.
+/// Returns the name of one key in `section`, for use as an example, or `None` if there is no such section.
 pub fn example_in_section(section: &str) -> Option<&'static str> {
     let is_in_section = |key: &Key| {
         key.name
@@ -334,13 +339,13 @@ pub fn example_in_section(section: &str) -> Option<&'static str> {
     all().find(is_in_section).map(|key| key.name)
 }
 
-/// The known key that looks most like this one, or whose last part does.
+/// Returns the known key that is most similar to `name`, comparing both the full names and their last segments.
 pub fn nearest(name: &str) -> &'static str {
     let name = name.to_lowercase();
     let last_segment = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
     let similarity = |key: &Key| {
         let known = key.name.to_lowercase();
-        // A key in the wrong section is nearer than one that is spelled like the whole.
+        // Comparing last segments finds a key that is in the wrong section. The factor favors a full match.
         normalized_damerau_levenshtein(&name, &known)
             .max(0.9 * normalized_damerau_levenshtein(&last_segment(&name), &last_segment(&known)))
     };

@@ -1,6 +1,7 @@
-//! Options from flags, the environment and a file: a flag wins over a variable, a variable over the file, the file over the
-//! default. What the environment and the file say is handed to the parser of the command line as if it had been typed
-//! before what was typed, so that there is one place that reads values.
+//! Merges options from flags, environment variables and the configuration file.
+//!
+//! The precedence is: flag, environment variable, file, default. Values from the environment and the file are converted
+//! to flags and inserted before the user's arguments, so clap is the only parser of values.
 
 use super::config_file::{self, Source, ValueShape};
 use super::keys::{self, Key, KeyKind};
@@ -12,62 +13,67 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Read when it is in the working directory and nothing else was named.
+/// The file that is read from the working directory, if it exists and no other file is specified.
 pub const DEFAULT_FILE: &str = "wukongim.yaml";
-/// Named variables that are no keys: they only make sense for one start.
+/// Environment variables, with their clap IDs, that have no key in the file because they apply to a single start.
 const ENV_ONLY_OPTIONS: &[(&str, &str)] = &[("WK_CONFIG", "config"), ("WK_READY_FILE", "ready_file")];
-/// What Kubernetes and Docker put into the environment for a service or container of this name.
+/// Substrings of the variables that Kubernetes and Docker generate for a service or container named `wk`. These
+/// variables are not reported as unknown.
 const CONTAINER_ENV_PATTERNS: &[&str] = &["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"];
 
+/// Environment variables by name.
 pub type Environment = BTreeMap<String, OsString>;
 
-/// A value and where it came from.
+/// The value of a key, with its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     pub key: Key,
-    /// Several for a list.
+    /// One value, or several if the key is a list.
     pub values: Vec<String>,
     pub source: Source,
 }
 
-/// What the environment and the file say.
+/// The settings from the environment and the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigLayers {
-    /// One for each option that is set, the environment's if both set it.
+    /// One entry per key that is set. If both layers set a key, this is the value from the environment.
     pub settings: Vec<Setting>,
-    /// The file that was read.
+    /// The configuration file that was read, if any.
     pub file: Option<PathBuf>,
-    /// Settings that are known and do nothing here.
+    /// Warnings about known keys that have no effect in this server.
     pub warnings: Vec<String>,
-    /// Settings that nobody knows. Whoever wrote them believes that they hold.
+    /// Warnings about unknown keys and variables, which are probably typos. Each starts with the unknown name.
     pub unknown: Vec<String>,
 }
 
-/// Why it cannot be used, one line for each mistake.
+/// Configuration errors, one message per error.
 pub type ConfigErrors = Vec<String>;
 
-/// The `WK_` variables of this process. Those without a value are left out (webhooks-and-config 4).
+/// Returns the `WK_` variables of this process. Empty variables are omitted (webhooks-and-config 4).
 pub fn read_environment() -> Environment {
     let vars = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
     vars.filter(|(name, value)| name.starts_with("WK_") && !value.is_empty()).collect()
 }
 
-/// The file that `wukongim config --check` is to judge, in place of the one that would be read.
+/// Returns the argument of `wukongim config --check`, which replaces the usual configuration file.
 fn file_to_check(cli_matches: &ArgMatches) -> Option<PathBuf> {
-    // `run` has no such option.
+    // Use `try_get_one`, because `run` does not define this option.
     cli_matches.try_get_one::<PathBuf>("check").ok().flatten().cloned()
 }
 
-/// The command without what it takes from the environment by itself.
+/// Returns `command` with clap's own reading of environment variables disabled.
 pub fn without_environment(command: Command) -> Command {
     command.mut_args(|arg| arg.env(clap::builder::Resettable::Reset))
 }
 
 impl ConfigLayers {
-    /// Reads the environment and the file that flags, variables or the default place name. `command` is `wukongim run`.
+    /// Loads the settings from `environment` and from the configuration file. `command` is the definition of
+    /// `wukongim run`.
+    ///
+    /// The file is the first of `--check`, `--config`, `WK_CONFIG` and [`DEFAULT_FILE`].
     ///
     /// # Errors
-    /// Bad values, a file that cannot be read.
+    /// Fails if the file cannot be read or parsed, or if values are invalid. All errors are returned together.
     pub fn read(command: &Command, cli_matches: &ArgMatches, environment: &Environment) -> Result<Self, ConfigErrors> {
         let flag_path = file_to_check(cli_matches).or_else(|| cli_matches.get_one::<PathBuf>("config").cloned());
         let explicit_path = flag_path.or_else(|| environment.get("WK_CONFIG").map(PathBuf::from));
@@ -81,7 +87,7 @@ impl ConfigLayers {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound && optional => Vec::new(),
             Err(e) => {
                 let hint = if e.kind() == std::io::ErrorKind::InvalidData { "; save it as UTF-8" } else { "" };
-                errors.push(format!("cannot read the configuration {}: {e}{hint}", path.display()));
+                errors.push(format!("failed to read configuration file {}: {e}{hint}", path.display()));
                 Vec::new()
             }
         };
@@ -105,12 +111,11 @@ impl ConfigLayers {
                 None => {
                     let nearest = keys::find(keys::nearest(&name["WK_".len()..].replace('_', ".")));
                     let nearest = nearest.map_or_else(String::new, |key| key.env_var());
-                    self.unknown
-                        .push(format!("{name} does nothing: there is no such variable. Did you mean {nearest}?"));
+                    self.unknown.push(format!("{name} is ignored: unknown variable. Did you mean {nearest}?"));
                 }
                 Some(key) => match (key.kind, value.to_str()) {
                     (KeyKind::Ignored(reason), _) => ignored.push((reason, name.clone())),
-                    (_, None) => errors.push(format!("{name}: its value is not UTF-8")),
+                    (_, None) => errors.push(format!("{name}: the value is not valid UTF-8")),
                     (_, Some(text)) => {
                         let values = if key.is_list() {
                             let split_on_commas = matches!(key.kind, KeyKind::List { .. });
@@ -145,11 +150,11 @@ impl ConfigLayers {
                 let name = &entry.key;
                 self.unknown.push(match keys::example_in_section(name) {
                     Some(example) => {
-                        format!("{name} ({source}) does nothing: it is a section, which holds keys like {example}.")
+                        format!("{name} ({source}) is ignored: it is a section that contains keys such as {example}.")
                     }
                     None => {
                         format!(
-                            "{name} ({source}) does nothing: there is no such key. Did you mean {}?",
+                            "{name} ({source}) is ignored: unknown key. Did you mean {}?",
                             keys::nearest(name)
                         )
                     }
@@ -159,13 +164,13 @@ impl ConfigLayers {
             match key.kind {
                 KeyKind::Ignored(reason) => ignored.push((reason, format!("{} ({source})", key.name))),
                 _ if entry.shape == ValueShape::Nested => {
-                    errors.push(format!("{source}: {} takes plain values, not lists or keys of its own", key.name));
+                    errors.push(format!("{source}: {} takes plain values, not nested lists or mappings", key.name));
                 }
                 _ if entry.shape == ValueShape::List && !key.is_list() => {
                     errors.push(format!("{source}: {} takes one value, not a list", key.name));
                 }
                 _ if settings.iter().any(|s| s.key == key) => {
-                    errors.push(format!("{source}: {} is there twice", key.name));
+                    errors.push(format!("{source}: {} is set twice", key.name));
                 }
                 _ => settings.push(Setting { key, values: entry.values, source: entry.source }),
             }
@@ -174,7 +179,7 @@ impl ConfigLayers {
         settings
     }
 
-    /// One warning for each reason.
+    /// Adds one warning per reason. Each element of `ignored` is a reason and the name of a setting.
     fn warn_ignored(&mut self, mut ignored: Vec<(&'static str, String)>) {
         ignored.sort();
         for group in ignored.chunk_by(|(a, _), (b, _)| a == b) {
@@ -184,7 +189,8 @@ impl ConfigLayers {
         }
     }
 
-    /// The command line with the settings of the layers in front of what was typed, which wins.
+    /// Returns `argv` with these settings inserted as flags after the subcommand. Options that are already on the
+    /// command line are not inserted, so they take precedence.
     pub fn merge_into_args(
         &self,
         command: &Command,
@@ -192,7 +198,7 @@ impl ConfigLayers {
         argv: &[OsString],
         environment: &Environment,
     ) -> Vec<OsString> {
-        // The program and its subcommand.
+        // The prefix is the program name and the subcommand.
         let (prefix, user_args) = argv.split_at(argv.len().min(2));
         let mut merged = prefix.to_vec();
         let is_unset = |id: &str| cli_matches.value_source(id) != Some(ValueSource::CommandLine);
@@ -210,6 +216,7 @@ impl ConfigLayers {
     }
 }
 
+/// Returns `--flag=value` for the option with the clap ID `id`.
 fn format_flag(command: &Command, id: &str, value: &std::ffi::OsStr) -> OsString {
     let arg = command.get_arguments().find(|arg| arg.get_id() == id);
     let mut text = OsString::from("--");
@@ -219,7 +226,8 @@ fn format_flag(command: &Command, id: &str, value: &std::ffi::OsStr) -> OsString
     text
 }
 
-/// What is wrong with a value: which, where, and what is expected instead.
+/// Validates a setting with clap. Returns an error message with the source, the key and the expected format, or `None`
+/// if the setting is valid.
 fn check_value(command: &Command, setting: &Setting) -> Option<String> {
     let id = setting.key.option_id()?;
     let command = without_environment(command.clone());
@@ -303,7 +311,7 @@ mod tests {
         let file = TempFile::new("warn", "db:\n  shardNum: 1\n  memTableSize: 2\npprofOn: false\nmode: \"\"\n");
         let (_, layers) = resolve(&file, &[], &env_vars(&[("WK_MODE", "release")])).unwrap();
         assert_eq!(layers.warnings.len(), 3, "{:#?}", layers.warnings);
-        let db = layers.warnings.iter().find(|w| w.contains("no such part")).unwrap();
+        let db = layers.warnings.iter().find(|w| w.contains("no such component")).unwrap();
         assert!(db.contains("db.shardNum") && db.contains("db.memTableSize") && db.contains(".yaml:2"));
         assert!(layers.warnings.iter().any(|w| w.starts_with("WK_MODE has no effect: ")));
     }
@@ -352,16 +360,16 @@ mod tests {
         assert_reported(&[".yaml:2", "log is", "a=b=c", "FILTER"]);
         assert_reported(&[".yaml:3", "addr takes one value"]);
         assert_reported(&[".yaml:5", "cluster.nodeId", "5000", "1..1023"]);
-        assert_reported(&[".yaml:7", "wsAddr is there twice"]);
+        assert_reported(&[".yaml:7", "wsAddr is set twice"]);
         assert_reported(&[".yaml:9", "allowedHosts takes plain values"]);
         assert_reported(&["WK_TOKENAUTHON: tokenAuthOn", "perhaps", "BOOL"]);
         assert_eq!(errors.len(), 7, "{errors:#?}");
-        let missing = TempFile(PathBuf::from("/nobody/has/this.yaml"));
-        assert!(resolve(&missing, &[], &env_vars(&[])).unwrap_err()[0].contains("/nobody/has/this.yaml"));
+        let missing = TempFile(PathBuf::from("/nonexistent/wukongim.yaml"));
+        assert!(resolve(&missing, &[], &env_vars(&[])).unwrap_err()[0].contains("/nonexistent/wukongim.yaml"));
         assert!(resolve(&missing, &["--ignore-missing-config"], &env_vars(&[])).is_ok());
     }
 
-    /// Lines of the sample that begin with `#` and no space are settings that were switched off.
+    /// In the sample file, a `#` that is not followed by a space marks a commented-out setting.
     #[test]
     fn sample_config_is_valid_and_lists_every_key() {
         let sample = include_str!("../../../docs/wukongim.yaml");
@@ -391,7 +399,7 @@ mod tests {
             let id = key.option_id().unwrap();
             let arg = command.get_arguments().find(|arg| arg.get_id() == id).unwrap_or_else(|| panic!("{id}"));
             assert_eq!(arg.get_env().map(|e| e.to_string_lossy().into_owned()), Some(key.env_var()));
-            assert!(arg.get_value_names().is_some(), "{id} says what it takes");
+            assert!(arg.get_value_names().is_some(), "{id} has no value name");
         }
         for arg in command.get_arguments() {
             let Some(name) = arg.get_env().map(|e| e.to_string_lossy().into_owned()) else { continue };

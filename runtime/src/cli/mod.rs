@@ -1,4 +1,4 @@
-//! The command line: `wukongim run`, `config`, `check-data`, `cluster`, `hooks`, `chat`, `bench`.
+//! The command line of the `wukongim` binary. This module parses the arguments and dispatches to the subcommands.
 
 mod backup;
 mod banner;
@@ -8,6 +8,7 @@ mod config;
 mod config_file;
 mod demo;
 mod duration;
+mod help;
 mod hooks;
 mod keys;
 mod layers;
@@ -29,16 +30,16 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use wukong_tools::{bench, chat};
 
-/// An instant-messaging server that speaks WuKongIM
+/// An instant messaging server compatible with WuKongIM
 ///
-/// To try it, in three terminals:
+/// To try it, run these commands in three terminals. No configuration is required.
 ///
 ///   wukongim run
 ///   wukongim chat --uid alice --to bob
 ///   wukongim chat --uid bob --to alice
 ///
-/// Nothing needs to be configured. `wukongim COMMAND_CTX_BASE --help` explains each command. Without a command it is `run`, so the
-/// options of that may follow at once: `wukongim --config wk.yaml`.
+/// Run `wukongim COMMAND --help` for details on a command. The default command is `run`, so
+/// `wukongim --config wk.yaml` starts the server.
 #[derive(Debug, Parser)]
 #[command(name = "wukongim", version, verbatim_doc_comment, subcommand_required = true)]
 struct Cli {
@@ -62,15 +63,15 @@ enum Command {
     Bench(Box<bench::Args>),
 }
 
-/// Parses the command line and does what it says.
+/// Parses the command line, runs the selected command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    // Whatever is written here, messages, tokens, recordings, is for the owner alone.
+    // The files that this program writes contain messages and tokens, so only their owner may access them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     if !is_cpu_supported() {
         eprintln!(
-            "wukongim: this processor lacks SSE 4.2 or PCLMULQDQ, which the store is compiled for. Every x86-64 server since \
-             2010 has them; of a virtual machine, look at its processor type."
+            "wukongim: this CPU lacks SSE 4.2 or PCLMULQDQ, which the storage engine requires. All x86-64 servers \
+             since 2010 support them. In a virtual machine, check the configured CPU model."
         );
         return ExitCode::from(2);
     }
@@ -94,7 +95,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Without a command it is `run`, as the images and units of the reference expect.
+/// Inserts `run` if `argv` has no subcommand. Upstream's container images and systemd units rely on this default.
 fn with_default_command(mut argv: Vec<OsString>) -> Vec<OsString> {
     let top_level_flags = ["-h", "--help", "-V", "--version"];
     let is_command = |first: &OsString| {
@@ -107,7 +108,8 @@ fn with_default_command(mut argv: Vec<OsString>) -> Vec<OsString> {
     argv
 }
 
-/// `scripts/rocksdb.sh` compiles the store for these instructions: without them it would end in SIGILL, which explains nothing.
+/// Returns `true` if the CPU has the instructions that `scripts/rocksdb.sh` enables for RocksDB. Without this check,
+/// the process would die from an unexplained SIGILL.
 fn is_cpu_supported() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::arch::is_x86_feature_detected!("sse4.2") && std::arch::is_x86_feature_detected!("pclmulqdq");
@@ -115,14 +117,17 @@ fn is_cpu_supported() -> bool {
     true
 }
 
-/// What the command line, the environment and the configuration file say together; and for the commands that read those, what the
-/// command line says alone.
+/// Parses `argv`, merged with the environment and the configuration file. Exits the process on a usage error, `--help`
+/// or `--version`.
+///
+/// Returns the merged options, the layers, and the matches of the command line only. The last two are empty for
+/// commands that do not use layered configuration.
 fn parse(argv: &[OsString]) -> Result<(Cli, ConfigLayers, ArgMatches), layers::ConfigErrors> {
-    let from_environment = Cli::command().try_get_matches_from(argv);
+    let from_environment = command_with_help().try_get_matches_from(argv);
     if let Err(e) = &from_environment
         && matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion)
     {
-        // With the variables in it.
+        // Print help from this command, because it still has the names of the environment variables.
         e.exit();
     }
     let without_env = Cli::command()
@@ -139,6 +144,12 @@ fn parse(argv: &[OsString]) -> Result<(Cli, ConfigLayers, ArgMatches), layers::C
     Ok((cli_from_matches(&matches), layers, cli_matches.clone()))
 }
 
+/// Returns the clap definition with the help layout applied to the commands that take the server's options.
+fn command_with_help() -> clap::Command {
+    Cli::command().mut_subcommands(|sub| if is_layered(sub.get_name()) { help::apply_layout(sub) } else { sub })
+}
+
+/// Returns `true` if `subcommand` also reads its options from the environment and the configuration file.
 fn is_layered(subcommand: &str) -> bool {
     matches!(subcommand, "run" | "config")
 }

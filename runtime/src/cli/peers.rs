@@ -1,4 +1,5 @@
-//! The options about other nodes: `--peer`, `--nodes`, `--join`, `--cluster-id`, `--cluster-secret`.
+//! Parses and validates the cluster membership options: `--peer`, `--nodes`, `--join`, `--cluster-id` and
+//! `--cluster-secret`.
 
 use crate::node::PeerOptions;
 use std::net::SocketAddr;
@@ -7,23 +8,24 @@ use wukong_api::ids::NodeId;
 use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_storage::ClusterId;
 
-/// The peers' port where an entry names none (webhooks-and-config 5.6).
+/// The peer port for addresses that do not specify one (webhooks-and-config 5.6).
 const DEFAULT_PEER_PORT: u16 = 11_110;
+/// Minimum length of the cluster secret, in bytes.
 const SECRET_LEN_MIN: usize = 16;
 
-/// One `--peer`.
+/// One value of `--peer`: a node ID and its `host:port`.
 pub type PeerArg = (NodeId, String);
-/// One `--join`.
+/// One value of `--join`: an optional node ID and a `host:port`.
 pub type SeedArg = (Option<NodeId>, String);
 
-/// `ID=HOST:PORT`, or as the reference writes it: `ID@HOST`, with `:PORT` if it is another than 11110.
+/// Parses `ID=HOST:PORT`, or upstream's `ID@HOST:PORT`. The port defaults to 11110.
 pub fn parse_peer(text: &str) -> Result<PeerArg, String> {
-    let (id, addr) = text.split_once(['=', '@']).ok_or("give ID=HOST:PORT, like 1002=10.0.0.2:11110")?;
-    let id = id.parse().ok().filter(|id| (1..=1023).contains(id)).ok_or("a node id is a number from 1 to 1023")?;
+    let (id, addr) = text.split_once(['=', '@']).ok_or("expected ID=HOST:PORT, such as 1002=10.0.0.2:11110")?;
+    let id = id.parse().ok().filter(|id| (1..=1023).contains(id)).ok_or("the node ID must be from 1 to 1023")?;
     Ok((NodeId(id), parse_peer_addr(addr)?))
 }
 
-/// An address, with an id in front of it if it was written for the reference.
+/// Parses a peer address, optionally prefixed with a node ID as in upstream's configuration.
 pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
     if text.contains(['=', '@']) {
         parse_peer(text).map(|(id, addr)| (Some(id), addr))
@@ -32,7 +34,7 @@ pub fn parse_seed(text: &str) -> Result<SeedArg, String> {
     }
 }
 
-/// `HOST`, with `:PORT` if it is another than 11110.
+/// Parses `HOST` or `HOST:PORT` and returns `HOST:PORT`. The port defaults to 11110.
 pub fn parse_peer_addr(text: &str) -> Result<String, String> {
     let addr = text.strip_prefix("tcp://").unwrap_or(text);
     let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':')).map(|(_, port)| port.parse::<u16>());
@@ -40,31 +42,35 @@ pub fn parse_peer_addr(text: &str) -> Result<String, String> {
         _ if addr.is_empty() || addr.starts_with(':') => Err("the address has no host".to_owned()),
         Some(Ok(1..)) => Ok(addr.to_owned()),
         None => Ok(format!("{addr}:{DEFAULT_PEER_PORT}")),
-        _ => Err(format!("{addr} has no port that could be dialled")),
+        _ => Err(format!("the port of {addr} must be from 1 to 65535")),
     }
 }
 
+/// Parses a cluster ID of 32 hexadecimal digits.
 pub fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
     let is_hex = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let id = if is_hex { u128::from_str_radix(text, 16).ok() } else { None };
-    id.map(ClusterId).ok_or_else(|| "give 32 hexadecimal digits; `openssl rand -hex 16` makes some".to_owned())
+    id.map(ClusterId).ok_or_else(|| "expected 32 hexadecimal digits; generate them with `openssl rand -hex 16`".to_owned())
 }
 
-/// Who is said to belong to the cluster. This node itself may be among them.
+/// The options that define cluster membership.
 pub struct MembershipArgs<'a> {
+    /// The ID of this node.
     pub node: NodeId,
+    /// The values of `--peer`. They may include this node.
     pub peers: &'a [PeerArg],
-    /// Nodes that this one is to join.
+    /// The values of `--join`. They may include this node.
     pub seeds: &'a [SeedArg],
-    /// With how many nodes this one is to found a cluster.
+    /// The value of `--nodes`: the size of the cluster that this node bootstraps.
     pub count: Option<u8>,
 }
 
 impl MembershipArgs<'_> {
-    /// None: without other nodes there is nothing to listen for.
+    /// Returns the peer options, or `None` for a standalone node. `addr` is the value of `--peer-addr`.
     ///
     /// # Errors
-    /// What does not go together, or is missing, and what to do.
+    /// Fails if options conflict, a node is listed twice, the cluster is too large, or the secret is missing or too
+    /// short.
     pub fn options(
         &self,
         listen: SocketAddr,
@@ -73,7 +79,7 @@ impl MembershipArgs<'_> {
     ) -> Result<Option<PeerOptions>, String> {
         for (n, (id, addr)) in self.peers.iter().enumerate() {
             if let Some((_, other)) = self.peers[..n].iter().find(|(other, _)| other == id) {
-                return Err(format!("node {id} is given twice, as {other} and {addr}: give each --peer its own id."));
+                return Err(format!("node {id} is listed twice ({other} and {addr}). Give each --peer a unique ID."));
             }
         }
         let (mut own_entries, nodes): (Vec<_>, Vec<_>) =
@@ -83,25 +89,27 @@ impl MembershipArgs<'_> {
         let Some(plan) = self.plan(&nodes, !join.is_empty())? else { return Ok(None) };
         if let Some(size) = plan.size().filter(|size| *size > BOOTSTRAP_NODES_MAX) {
             return Err(format!(
-                "a cluster has {BOOTSTRAP_NODES_MAX} nodes at most, and this one would have {size}. Three are usual."
+                "a cluster can have at most {BOOTSTRAP_NODES_MAX} nodes, but {size} are configured. Three is typical."
             ));
         }
         let Some(secret) = secret.filter(|secret| secret.len() >= SECRET_LEN_MIN) else {
             let hint = match &nodes[..] {
                 [(id, _)] if own_entries.is_empty() => {
-                    format!(" If node {id} is this one, and is to serve alone, set --node-id {id}.")
+                    format!(" To run standalone as node {id}, set --node-id {id}.")
                 }
                 _ => String::new(),
             };
             return Err(format!(
-                "a cluster needs --cluster-secret with at least {SECRET_LEN_MIN} characters, the same for all nodes. \
-                 `openssl rand -hex 32` makes one; WK_CLUSTER_SECRET keeps it out of the process list.{hint}"
+                "a cluster needs --cluster-secret with at least {SECRET_LEN_MIN} characters, the same on all nodes. \
+                 Generate one with `openssl rand -hex 32`, and pass it in WK_CLUSTER_SECRET to keep it out of the \
+                 process list.{hint}"
             ));
         };
         let addr = addr.cloned().or(own_entries.pop().map(|(_, addr)| addr));
         Ok(Some(PeerOptions { listen, secret: secret.to_owned(), addr, plan, nodes, join }))
     }
 
+    /// Selects the bootstrap plan, or `None` for a standalone node. `others` are the listed nodes without this one.
     fn plan(&self, others: &[PeerArg], has_seeds: bool) -> Result<Option<BootstrapPlan>, String> {
         match (others.is_empty(), self.count, has_seeds) {
             (true, None | Some(1), false) => Ok(None),
@@ -112,8 +120,9 @@ impl MembershipArgs<'_> {
                 all.sort_unstable();
                 Ok(Some(BootstrapPlan::List(all)))
             }
-            _ => Err("--peer, --nodes and --join (cluster.initNodes, cluster.nodes, cluster.seed) exclude each other. Give all nodes the same \
-                      list, or --nodes to one and --join to the others."
+            _ => Err("--peer, --nodes and --join (cluster.initNodes, cluster.nodes, cluster.seed) are mutually \
+                      exclusive. Either give all nodes the same --peer list, or give --nodes to one node and \
+                      --join to the others."
                 .to_owned()),
         }
     }
@@ -143,7 +152,7 @@ mod tests {
             members.options(([127, 0, 0, 1], 0).into(), None, secret).map(|options| options.map(|o| o.plan))
         };
         let secret = Some("sixteen letters!");
-        assert_eq!(plan_for("2@b", "2@b", None, None), Ok(None), "a list with only this node is a node alone");
+        assert_eq!(plan_for("2@b", "2@b", None, None), Ok(None), "a list with only this node means standalone");
         assert_eq!(plan_for("3@c 1@a", "", None, secret), Ok(Some(BootstrapPlan::List([1, 2, 3].map(NodeId).into()))));
         assert_eq!(plan_for("", "", Some(3), secret), Ok(Some(BootstrapPlan::Count(3))));
         assert_eq!(plan_for("", "a:7", None, secret), Ok(Some(BootstrapPlan::Join)));
@@ -151,7 +160,7 @@ mod tests {
             (plan_for("1@a", "", None, None), "--node-id 1"),
             (plan_for("", "a", None, Some("short")), "--cluster-secret with at least 16"),
             (plan_for("2@a 2@b", "", None, secret), "twice"),
-            (plan_for("", "a", Some(3), secret), "exclude each other"),
+            (plan_for("", "a", Some(3), secret), "mutually exclusive"),
             (plan_for("", "", Some(200), secret), "at most"),
         ] {
             assert!(result.as_ref().is_err_and(|error| error.contains(expected)), "{result:?}");

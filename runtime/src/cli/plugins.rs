@@ -1,4 +1,4 @@
-//! The settings `plugin.*` (docs/guide/plugins.md).
+//! The plugin options: the keys `plugin.*` (docs/guide/plugins.md).
 
 use super::duration::parse_duration;
 use std::path::{Path, PathBuf};
@@ -6,36 +6,42 @@ use std::time::Duration;
 use wukong_hooks::plugins::{PluginOptions, check_plugin_no, check_socket_path};
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Plugins (docs/guide/plugins.md)")]
 pub struct PluginArgs {
-    /// Every executable *.wkp in this directory is run as a plugin [default: plugins in the data directory]
+    /// Plugin directory. The server runs every executable `*.wkp` file in it. [default: plugins/ in the data directory]
     #[arg(long, env = "WK_PLUGIN_DIR", value_name = "DIR")]
     plugin_dir: Option<PathBuf>,
 
-    /// Where plugins connect; with it, also those that you start by hand. No capital letters [default: a private one]
+    /// Unix socket for plugins. Set it to accept plugins that you start manually. The path must not contain capital
+    /// letters. [default: a private socket]
     #[arg(long, env = "WK_PLUGIN_SOCKETPATH", value_name = "FILE", value_parser = parse_socket_path)]
     plugin_socket_path: Option<PathBuf>,
 
-    /// How long a plugin may take to check a message; more than 4.5s counts as that
+    /// Time limit for a plugin to check one message. Values above 4.5s are reduced to 4.5s.
     #[arg(long, env = "WK_PLUGIN_TIMEOUT", value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     plugin_timeout: Duration,
 
-    /// A plugin without which no message of a client passes, like wk.plugin.filter; once for each
+    /// Reject client messages while this plugin is unavailable. The value is a plugin number, such as wk.plugin.filter.
+    /// Repeatable.
     #[arg(long, env = "WK_PLUGIN_FAILCLOSED", value_name = "NUMBER", value_delimiter = ',', value_parser = parse_plugin_no)]
     plugin_fail_closed: Vec<String>,
 
-    /// A plugin whose failures cost no message, not even the one that it was checking; once for each
+    /// Accept messages when this plugin fails, including the message that it was checking. The value is a plugin
+    /// number. Repeatable.
     #[arg(long, env = "WK_PLUGIN_FAILOPEN", value_name = "NUMBER", value_delimiter = ',', value_parser = parse_plugin_no)]
     plugin_fail_open: Vec<String>,
 }
 
 impl PluginArgs {
+    /// Returns the plugin options. `root_dir` is upstream's `rootDir`, which sets the default plugin directory.
+    ///
     /// # Errors
-    /// Settings contradict each other.
+    /// Fails if a plugin is listed as both fail-closed and fail-open.
     pub fn options(&self, root_dir: Option<&Path>) -> Result<PluginOptions, String> {
         if let Some(plugin_no) =
             self.plugin_fail_closed.iter().find(|plugin_no| self.plugin_fail_open.contains(plugin_no))
         {
-            return Err(format!("{plugin_no} is in both plugin.failClosed and plugin.failOpen: take it out of one."));
+            return Err(format!("{plugin_no} is in both plugin.failClosed and plugin.failOpen. Remove it from one."));
         }
         Ok(PluginOptions {
             dir: self.plugin_dir.clone().or_else(|| root_dir.map(|root| root.join("plugins"))),
@@ -53,7 +59,7 @@ fn parse_socket_path(text: &str) -> Result<PathBuf, String> {
 
 fn parse_plugin_no(text: &str) -> Result<String, String> {
     if ["true", "false", "yes", "no", "on", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
-        return Err("it is no switch: list the numbers of plugins, like wk.plugin.filter".to_owned());
+        return Err("expected plugin numbers such as wk.plugin.filter, not a boolean".to_owned());
     }
     check_plugin_no(text).map(|()| text.to_owned())
 }

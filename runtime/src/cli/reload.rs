@@ -1,4 +1,5 @@
-//! SIGHUP: the configuration is read again. The log's filter and the limits follow it, and the log names what has to wait for a restart.
+//! Reloads the configuration on SIGHUP. Certificates, the log filter and limits take effect immediately. Other changed
+//! keys are logged as needing a restart.
 
 use super::config::{RunArgs, log_filter, run_command};
 use super::keys::{self, Key};
@@ -10,23 +11,28 @@ use std::sync::mpsc::Receiver;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::{Registry, reload};
 
-/// Changes what is logged.
+/// A handle that replaces the log filter at run time.
 pub type LogFilterHandle = reload::Handle<Targets, Registry>;
 
-/// Of the lines of this module, which answer an operator and are written at every level.
+/// The log target of this module. Its lines report the result of an operator's SIGHUP, so they are logged at every log
+/// level.
 pub const LOG_TARGET: &str = module_path!();
 
 struct Reloader {
     node: ReloadHandle,
     log: LogFilterHandle,
+    /// The options at startup. Keys that are not reloadable still have these values.
     startup_options: ArgMatches,
+    /// The options of the last successful reload, or of the startup.
     last_options: ArgMatches,
-    /// Of `last`.
+    /// The layers that produced `last_options`.
     layers: ConfigLayers,
 }
 
-/// Reloads at each of the `hangups`, on a thread of its own: a file that hangs must not keep the server from stopping.
-/// `layers` are those of the start.
+/// Starts a thread that reloads the configuration for each message on `hangups`. `layers` are the layers read at
+/// startup.
+///
+/// The thread is separate so that a blocked file read cannot prevent shutdown.
 pub fn spawn(hangups: Receiver<()>, layers: &ConfigLayers, node: ReloadHandle, log: LogFilterHandle) -> io::Result<()> {
     let (startup_options, layers) = load_options(Some(layers)).map_err(io::Error::other)?;
     let mut reloader = Reloader { node, log, last_options: startup_options.clone(), startup_options, layers };
@@ -34,15 +40,16 @@ pub fn spawn(hangups: Receiver<()>, layers: &ConfigLayers, node: ReloadHandle, l
         for () in hangups {
             reloader.node.tls.reload();
             match reloader.reload() {
-                Ok(changes) => tracing::info!("SIGHUP: {changes}"),
-                Err(error) => tracing::warn!("SIGHUP: all settings stay as they were: {error}"),
+                Ok(changes) => tracing::info!(%changes, "SIGHUP: configuration reloaded"),
+                Err(error) => tracing::warn!(%error, "SIGHUP: reload failed; keeping the previous configuration"),
             }
         }
     };
     std::thread::Builder::new().name("reload".to_owned()).spawn(reload_loop).map(drop)
 }
 
-/// All options of this process, with the `known` layers or else those of now. Unlike at the start, no mistake ends the process.
+/// Parses the options of this process with `known_layers`, or with freshly read layers if that is `None`. Unlike at
+/// startup, an error does not exit the process.
 fn load_options(known_layers: Option<&ConfigLayers>) -> Result<(ArgMatches, ConfigLayers), String> {
     let (argv, environment) = (super::with_default_command(std::env::args_os().collect()), layers::read_environment());
     let command = layers::without_environment(run_command());
@@ -59,28 +66,30 @@ fn is_reloadable(key: &Key) -> bool {
     matches!(key.name, "log" | "logger.level") || key.name.starts_with("limits.")
 }
 
+/// Returns the raw value of `key` as text, for comparison and logging.
 fn option_value(options: &ArgMatches, key: &Key) -> String {
     let raw = key.option_id().and_then(|id| options.get_raw(id));
     raw.map_or_else(|| "not set".to_owned(), |raw| raw.map(|v| v.to_string_lossy()).collect::<Vec<_>>().join(","))
 }
 
 impl Reloader {
-    /// A file that is being replaced, or a key that is misspelt, would set limits back to their defaults.
+    /// Rejects a reload if the file is missing or empty, or has a new unknown key. A file that is being replaced, or a
+    /// misspelled key, would otherwise reset limits to their defaults.
     fn check_likely_mistakes(&self, new_layers: &ConfigLayers) -> Result<(), String> {
         let has_text = |file| std::fs::read_to_string(file).is_ok_and(|text| !text.trim().is_empty());
         if let Some(file) = self.layers.file.as_ref().filter(|file| !has_text(*file)) {
             return Err(format!(
-                "{} is gone or empty; one that has only a comment brings the defaults",
+                "{} is missing or empty; to restore the defaults, leave only a comment in the file",
                 file.display()
             ));
         }
-        // Each begins with the name, and goes on with a line that may have moved.
+        // Compare only the first word, which is the name. The rest has a line number that may have changed.
         let was_reported =
             |new: &str| self.layers.unknown.iter().any(|old| old.split(' ').next() == new.split(' ').next());
         new_layers.unknown.iter().find(|unknown| !was_reported(unknown)).cloned().map_or(Ok(()), Err)
     }
 
-    /// Takes all that it can or nothing, and says what.
+    /// Applies all reloadable settings, or none of them on error. Returns a description of the changes.
     fn reload(&mut self) -> Result<String, String> {
         let (new_options, layers) = load_options(None)?;
         self.check_likely_mistakes(&layers)?;
@@ -89,14 +98,14 @@ impl Reloader {
         self.log.reload(log_filter(args.log_spec())?).map_err(|e| e.to_string())?;
         self.node.set_limits(&config);
 
-        layers.unknown.iter().for_each(|unknown| tracing::warn!("{unknown}"));
+        layers.unknown.iter().for_each(|unknown| tracing::warn!(details = %unknown, "unknown setting"));
         let needs_restart = keys::supported().filter(|key| {
             !is_reloadable(key) && option_value(&new_options, key) != option_value(&self.startup_options, key)
         });
-        // Without their values, of which some are secrets.
+        // Log only the names, because some values are secrets.
         let needs_restart: Vec<&str> = needs_restart.map(|key| key.name).collect();
         if !needs_restart.is_empty() {
-            tracing::warn!("these changes need a restart: {}", needs_restart.join(", "));
+            tracing::warn!(keys = %needs_restart.join(", "), "changed settings need a restart");
         }
         let describe_change = |key: &Key| {
             let (old, new) = (option_value(&self.last_options, key), option_value(&new_options, key));
@@ -107,9 +116,9 @@ impl Reloader {
         Ok(match &self.layers.file {
             _ if !changes.is_empty() => changes.join(", "),
             Some(file) => {
-                format!("{} changes neither the log nor a limit; flags and variables win over it", file.display())
+                format!("none; flags and environment variables override {}", file.display())
             }
-            None => "there is no configuration file to read again".to_owned(),
+            None => "none; there is no configuration file".to_owned(),
         })
     }
 }

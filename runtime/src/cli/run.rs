@@ -1,4 +1,4 @@
-//! `wukongim run`: from the start of a node to its end.
+//! The `wukongim run` command: sets up logging and signal handling, starts the node, and shuts it down.
 
 use super::banner;
 use super::config::{RunArgs, log_filter};
@@ -22,9 +22,10 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::StoreFault;
 
-/// The disk failed: the node can promise nothing more.
+/// Exit code after a disk failure, when the node can no longer guarantee durability.
 const EXIT_HALTED: u8 = 70;
 
+/// Runs the server until it is stopped, and returns the exit code.
 pub fn run(args: RunArgs, layers: &ConfigLayers) -> ExitCode {
     let log = match log_to_stderr(args.log_spec()) {
         Ok(log) => log,
@@ -33,13 +34,14 @@ pub fn run(args: RunArgs, layers: &ConfigLayers) -> ExitCode {
     abort_on_panic();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(e) => return fail(&format!("cannot start: {e}")),
+        Err(e) => return fail(&format!("failed to start the async runtime: {e}")),
     };
     runtime.block_on(serve(&args, layers, log))
 }
 
+/// Prints `error` and returns exit code 1.
 fn fail(error: &str) -> ExitCode {
-    // A failure to print changes nothing about the failure.
+    // If standard error is not writable, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "wukongim: {error}");
     ExitCode::FAILURE
 }
@@ -49,7 +51,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
     let (reload_trigger, hangups) = sync_channel(1);
     let mut signals = match Signals::new(reload_trigger) {
         Ok(signals) => signals,
-        Err(e) => return fail(&format!("cannot listen for signals: {e}")),
+        Err(e) => return fail(&format!("failed to install signal handlers: {e}")),
     };
     let config = match args.node_config() {
         Ok(config) => config,
@@ -65,9 +67,9 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
     }
     layers.warnings.iter().chain(&args.webhooks.unused_setting_warnings()).for_each(|warning| banner::warn(warning));
     args.tls.unused_setting_warning().iter().for_each(|warning| banner::warn(warning));
-    layers.unknown.iter().for_each(|unknown| tracing::warn!("{unknown}"));
+    layers.unknown.iter().for_each(|unknown| tracing::warn!(details = %unknown, "unknown setting"));
     if args.unsafe_no_sync() {
-        banner::warn("writes are not synced (a test switch): a power failure loses acknowledged messages.");
+        banner::warn("writes are not synced (--test-unsafe-no-sync): a power loss can lose acknowledged messages.");
     }
     let start_result = tokio::select! {
         biased;
@@ -82,7 +84,7 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
         Err(e) => return fail(&e.to_string()),
     };
     if let Err(e) = reload::spawn(hangups, layers, node.reload_handle(), log) {
-        banner::warn(&format!("SIGHUP will reload nothing: {e}"));
+        banner::warn(&format!("configuration reload on SIGHUP is unavailable: {e}"));
     }
     banner::print_startup(&config, &node);
     banner::print_self_check(&config, files_limit, node.file_budget);
@@ -98,33 +100,35 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
         if let Some(path) = &args.ready_file
             && let Err(e) = write_ready_file(path, node.listen_addrs)
         {
-            return fail(&format!("cannot write the ready file {}: {e}", path.display()));
+            return fail(&format!("failed to write the ready file {}: {e}", path.display()));
         }
         banner::print_ready(&node, started_at.elapsed(), config.token_auth);
-        // Once more, where it is seen.
+        // Repeat these warnings at the end of the banner, where the operator will see them.
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
         tokio::select! {
             () = signals.wait_for_shutdown() => {}
             error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
         }
     }
-    banner::print_line("stopping: finishing what was accepted (a second signal ends at once)");
+    banner::print_line("stopping: finishing accepted work (send the signal again to exit immediately)");
     tokio::select! {
         biased;
         () = signals.wait_for_shutdown() => {
-            banner::print_line("ended at once");
-            // Not by way of the destructors, which would wait for what the user no longer waits for.
+            banner::print_line("exiting immediately");
+            // Skip the destructors, which would wait for the work that the user just abandoned.
             std::process::exit(1);
         }
         outcome = node.shutdown() => match outcome {
             Ok(ShutdownOutcome::Clean) => banner::print_line("stopped"),
-            Ok(ShutdownOutcome::Incomplete) => banner::print_line("stopped; some work was not finished in time, and its senders will ask again"),
+            Ok(ShutdownOutcome::Incomplete) => {
+                banner::print_line("stopped; some requests did not finish in time, and their senders will retry");
+            }
             Ok(ShutdownOutcome::DiskTimeout) => {
-                banner::print_line("ended without waiting for the disk, which does not answer; what was acknowledged is on it");
+                banner::print_line("exiting because the disk is not responding; acknowledged data is durable");
                 std::process::exit(0);
             }
             Err(fault) => {
-                tracing::error!("{fault}. {}", remedy(fault));
+                tracing::error!(error = %fault, remedy = remedy(fault), "storage failed during shutdown");
                 return ExitCode::from(EXIT_HALTED);
             }
         },
@@ -132,21 +136,21 @@ async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> E
     ExitCode::SUCCESS
 }
 
-/// Ends a node that differs from the stored state of its cluster.
+/// Shuts down a node whose configuration conflicts with the stored cluster state, and reports `error`.
 async fn shutdown_on_mismatch(node: Node, error: &ClusterJoinError) -> ExitCode {
     if let Err(fault) = node.shutdown().await {
-        tracing::error!("{fault}. {}", remedy(fault));
+        tracing::error!(error = %fault, remedy = remedy(fault), "storage failed during shutdown");
     }
     fail(&error.to_string())
 }
 
-/// What asks the server to stop, or to reload.
+/// The Unix signals that trigger a shutdown or a reload.
 struct Signals {
     term: Signal,
     int: Signal,
     hangup: Signal,
     reload_trigger: SyncSender<()>,
-    /// It was started in a terminal, which has not gone yet.
+    /// `true` if the process was started in a terminal and has not received SIGHUP yet.
     in_terminal: bool,
 }
 
@@ -162,6 +166,7 @@ impl Signals {
         })
     }
 
+    /// Waits for a shutdown signal. Meanwhile, forwards reload requests to the reload thread.
     async fn wait_for_shutdown(&mut self) {
         loop {
             tokio::select! {
@@ -169,11 +174,11 @@ impl Signals {
                 _ = self.term.recv() => return,
                 _ = self.int.recv() => return,
                 _ = self.hangup.recv() => {
-                    // A terminal that goes says so more than once, and only the first time means a stop.
+                    // A closing terminal can send SIGHUP several times. Only the first counts as a shutdown signal.
                     if std::mem::take(&mut self.in_terminal) {
                         return;
                     }
-                    // One that waits already will read the same files.
+                    // If the channel is full, a reload is already queued and will read the same files.
                     let _ = self.reload_trigger.try_send(());
                 }
             }
@@ -181,18 +186,19 @@ impl Signals {
     }
 }
 
+/// Installs the global log subscriber and returns a handle for changing its filter.
 fn log_to_stderr(filter: &str) -> Result<LogFilterHandle, String> {
     let (filter, handle) = tracing_subscriber::reload::Layer::new(log_filter(filter)?);
     let fmt_layer = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| logging::LogWriter)
-        // They would be printed in a way that panics when nobody can read them.
+        // Internal errors are printed with `eprintln!`, which panics if standard error is not writable.
         .log_internal_errors(false);
     tracing_subscriber::registry().with(fmt_layer.with_filter(filter)).init();
     Ok(handle)
 }
 
-/// No half-dead node: a panic anywhere ends the process, in builds that unwind too.
+/// Makes a panic on any thread abort the process, even in builds that unwind, so that a node never runs partially.
 fn abort_on_panic() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -201,31 +207,35 @@ fn abort_on_panic() {
     }));
 }
 
+/// Returns the callback that logs a fatal storage error and exits the process.
 fn on_halt() -> OnHalt {
     Arc::new(|shard, fault| {
-        tracing::error!(shard = shard.0, "the node ends, because its disk failed: {fault}. {}", remedy(fault));
+        tracing::error!(shard = shard.0, error = %fault, remedy = remedy(fault), "disk failed; exiting");
         std::process::exit(i32::from(EXIT_HALTED));
     })
 }
 
+/// Returns advice for the operator on how to recover from `fault`.
 fn remedy(fault: StoreFault) -> &'static str {
     match fault {
         StoreFault::Io => {
-            "What was acknowledged is on disk; the newest messages may be unknown to their senders, who send them again. \
-             Look at the system log for errors of the disk, then start again."
+            "Acknowledged messages are on disk, and clients will resend unacknowledged ones. \
+             Check the system log for disk errors, then restart the server."
         }
-        StoreFault::Full => "Free some space on the disk of the data directory, or enlarge it, then start again.",
+        StoreFault::Full => "Free or add space on the disk of the data directory, then restart the server.",
         StoreFault::ResourceLimit => {
-            "The disk is well; the server ran into a limit, mostly that of open files. Raise it (`ulimit -n` in the shell, LimitNOFILE= in \
-             the systemd unit, --ulimit nofile= of a container), then start again."
+            "The disk is healthy, but the server reached a resource limit, usually the open file limit. Raise it \
+             (`ulimit -n` in a shell, LimitNOFILE= in systemd, --ulimit nofile= in Docker), then restart the server."
         }
         StoreFault::Corrupt => {
-            "Keep a copy of the data directory and check the disk. If it does not start again, `wukongim check-data` says what to do."
+            "Keep a copy of the data directory and check the disk. \
+             If the server does not restart, run `wukongim check-data` for advice."
         }
     }
 }
 
-/// Appears whole or not at all.
+/// Writes the listen addresses and the PID as JSON. The file is renamed into place, so readers never see a partial
+/// file.
 fn write_ready_file(path: &Path, addrs: ListenAddrs) -> io::Result<()> {
     let text = json!({
         "tcp": addrs.tcp.to_string(),

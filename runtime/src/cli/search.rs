@@ -1,4 +1,4 @@
-//! `wukongim search`: the search index of a running server, through its HTTP API.
+//! The `wukongim search` command: shows or rebuilds the search index of a running server through its HTTP API.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -6,34 +6,35 @@ use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_hooks::search::Status;
 
-/// How often a rebuild is asked how far it is.
+/// Interval at which the progress of a rebuild is polled.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Shows or rebuilds the search index of a running server
+/// Show or rebuild the search index of a running server
 ///
-/// Exit codes: 0 done, 1 the server could not be asked or refused, 2 wrong options.
+/// Exit codes: 0 success, 1 request rejected or server unreachable, 2 invalid options.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
     action: Action,
 
-    /// The server's HTTP API
+    /// HTTP API address of the server
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     http: String,
 
-    /// The manager token, if the server has one
+    /// Manager token, if the HTTP API requires one
     #[arg(long, global = true, env = "WK_MANAGERTOKEN", value_name = "TOKEN", hide_env_values = true)]
     manager_token: Option<String>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Says how many messages the index has, and how many wait for it
+    /// Show the number of indexed and pending messages
     Status,
-    /// Empties the index and fills it again from the stored messages. The server goes on with that if this command is ended
+    /// Clear the index and rebuild it from stored messages; the server continues if you interrupt this
     Rebuild,
 }
 
+/// Runs `wukongim search` and prints the result.
 pub fn run(args: &Args) -> ExitCode {
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let result = match args.action {
@@ -43,9 +44,9 @@ pub fn run(args: &Args) -> ExitCode {
     let message = match result {
         Ok(()) => return ExitCode::SUCCESS,
         Err(ApiError::Unreachable(error)) => {
-            format!("no server answers at {} ({error}): name its HTTP API with --http", args.http)
+            format!("failed to reach the server at {} ({error}); set --http to its HTTP API address", args.http)
         }
-        Err(ApiError::Status(401, _)) => "the server wants its manager token: give it with --manager-token".to_owned(),
+        Err(ApiError::Status(401, _)) => "the manager token is missing or wrong: set --manager-token".to_owned(),
         Err(ApiError::Status(code, body)) => {
             let envelope: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
             envelope["msg"].as_str().map_or_else(|| format!("status {code}: {body}"), str::to_owned)
@@ -58,9 +59,10 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn fetch_status(api: &Api) -> Result<Status, ApiError> {
     serde_json::from_str(&api.get("/search/status")?)
-        .map_err(|_| ApiError::Malformed("it is not the status of an index"))
+        .map_err(|_| ApiError::Malformed("the body is not a search index status"))
 }
 
+/// Starts a rebuild and prints its progress until it is finished.
 fn rebuild(api: &Api) -> Result<(), ApiError> {
     api.post("/search/rebuild", &())?;
     let mut last_printed = None;

@@ -1,4 +1,5 @@
-//! `wukongim config`: the configuration as `wukongim run` would take it, and whether a file is fit for it.
+//! The `wukongim config` command: prints the effective configuration of `wukongim run`, or validates a configuration
+//! file.
 
 use super::config::{RunArgs, run_command};
 use super::config_file::Source;
@@ -11,34 +12,39 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Shows the configuration, and checks it
+/// Print or validate the configuration
 ///
-/// Takes the options, the environment and the file as `wukongim run` does, and prints what results, as YAML, with the
-/// source of each value; secrets are masked. With --check it only says whether `wukongim run --config FILE` would take
-/// that file here, with the same options and variables.
-/// Exit codes: 0 fit to run with, 2 not.
+/// Reads flags, environment variables and the configuration file exactly as `wukongim run` does, and
+/// prints the result as YAML with the source of each value. Secrets are masked.
+///
+/// With --check, only reports whether `wukongim run --config FILE` would accept the file on this
+/// host, with the same flags and variables.
+///
+/// Exit codes: 0 valid, 2 invalid.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// Judge this file, and print nothing else
-    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    /// Validate this file instead of printing the configuration.
+    #[arg(long, help_heading = super::help::GENERAL, value_name = "FILE", conflicts_with = "config")]
     pub check: Option<PathBuf>,
 
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// Exit code of a configuration that cannot be used.
+/// Exit code for an invalid configuration.
 pub const EXIT_INVALID_CONFIG: u8 = 2;
 
+/// Prints `errors` to standard error and returns [`EXIT_INVALID_CONFIG`].
 pub fn report_errors(errors: &[String]) -> ExitCode {
     for error in errors {
-        // That nobody hears it changes nothing about the mistake.
+        // If standard error is not writable, the exit code still reports the failure.
         let _ = writeln!(std::io::stderr(), "wukongim: {error}");
     }
     ExitCode::from(EXIT_INVALID_CONFIG)
 }
 
+/// Runs `wukongim config`. `cli_matches` holds only the options that are on the command line.
 pub fn run(args: &Args, layers: &ConfigLayers, cli_matches: &ArgMatches) -> ExitCode {
     for warning in layers
         .warnings
@@ -58,12 +64,12 @@ pub fn run(args: &Args, layers: &ConfigLayers, cli_matches: &ArgMatches) -> Exit
         Err(error) => return report_errors(&[error]),
     };
     let text = match &args.check {
-        Some(path) if layers.unknown.is_empty() => format!("{}: fit to run with\n", path.display()),
+        Some(path) if layers.unknown.is_empty() => format!("{}: valid\n", path.display()),
         Some(path) => {
-            format!("{}: fit to run with, but {} of its settings do nothing\n", path.display(), layers.unknown.len())
+            format!("{}: valid, but {} unknown setting(s) are ignored\n", path.display(), layers.unknown.len())
         }
         None => {
-            // What is computed when nothing sets it.
+            // These defaults are computed at run time, so clap does not know them.
             let computed = [
                 ("data_dir", config.data_dir.display().to_string()),
                 ("http_addr", config.http.to_string()),
@@ -73,16 +79,16 @@ pub fn run(args: &Args, layers: &ConfigLayers, cli_matches: &ArgMatches) -> Exit
             render(layers, cli_matches, &computed, args.run.webhooks.checks_tokens())
         }
     };
-    // Whoever has read enough of it may be gone.
+    // Ignore errors: the reader may have closed the pipe.
     let _ = std::io::stdout().write_all(text.as_bytes());
     ExitCode::SUCCESS
 }
 
-/// All served keys as YAML. `given` is what was typed, `layers` the rest.
+/// Renders all supported keys as YAML. `computed` maps option IDs to defaults that are computed at run time.
 fn render(layers: &ConfigLayers, cli_matches: &ArgMatches, computed: &[(&str, String)], checks_tokens: bool) -> String {
     let mut text = match &layers.file {
-        Some(path) => format!("# Read: {}\n", path.display()),
-        None => "# Read: no file\n".to_owned(),
+        Some(path) => format!("# Configuration file: {}\n", path.display()),
+        None => "# Configuration file: none\n".to_owned(),
     };
     let mut section = "";
     for key in keys::supported() {
@@ -101,6 +107,7 @@ fn render(layers: &ConfigLayers, cli_matches: &ArgMatches, computed: &[(&str, St
     text
 }
 
+/// Renders the line of one key, with the source of its value in a comment. A key without a value is commented out.
 fn render_key(
     key: &Key,
     name: &str,
@@ -138,7 +145,7 @@ fn render_key(
     format!("{name}: {text} # {source}")
 }
 
-/// A YAML scalar; strings in quotes of JSON, which YAML understands.
+/// Formats `value` as a YAML scalar. Strings use JSON quoting, which is valid YAML.
 fn yaml_scalar(value: &str) -> String {
     let is_plain = matches!(value, "true" | "false")
         || value.len() < 10 && !value.starts_with('0') && value.bytes().all(|b| b.is_ascii_digit())

@@ -1,4 +1,4 @@
-//! The options about TLS (docs/operations/tls.md).
+//! The TLS options for client ports, HTTP ports and links between nodes (docs/operations/tls.md).
 
 use super::config::parse_address;
 use std::net::SocketAddr;
@@ -8,52 +8,55 @@ use wukong_net::tls::{CertFiles, HttpPort, TlsConfig};
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "TLS (docs/operations/tls.md)")]
 pub struct TlsArgs {
-    /// Where clients connect over WebSocket with TLS, like 0.0.0.0:5210
+    /// Listen address for WebSocket clients over TLS, such as 0.0.0.0:5210.
     #[arg(long, env = "WK_WSSADDR", value_name = "HOST:PORT", value_parser = parse_wss_address)]
     wss_addr: Option<SocketAddr>,
 
-    /// Where clients connect over TCP with TLS
+    /// Listen address for TCP clients over TLS.
     #[arg(long, env = "WK_TLS_TCPADDR", value_name = "HOST:PORT", value_parser = parse_address)]
     tls_tcp_addr: Option<SocketAddr>,
 
-    /// Ports that speak HTTPS. They take plain HTTP from this machine only
+    /// HTTP ports that use HTTPS. These ports accept plain HTTP only from this host.
     #[arg(long, env = "WK_TLS_HTTPS", value_name = "api|manager|demo", value_delimiter = ',')]
     https: Vec<HttpPort>,
 
-    /// The certificate of all these with its chain, in PEM. It is reloaded when the file changes
+    /// PEM certificate chain for --wss-addr, --tls-tcp-addr and --https. It is reloaded when the file changes.
     #[arg(long, env = "WK_WSSCONFIG_CERTFILE", value_name = "FILE")]
     cert_file: Option<PathBuf>,
 
-    /// Its private key
+    /// PEM private key for --cert-file.
     #[arg(long, env = "WK_WSSCONFIG_KEYFILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
 
-    /// The certificate that this node shows to other nodes. All nodes have one, or none
+    /// PEM certificate that this node presents to other nodes. Set it on all nodes or on none.
     #[arg(long, env = "WK_CLUSTER_CERTFILE", value_name = "FILE")]
     cluster_cert_file: Option<PathBuf>,
 
-    /// Its private key
+    /// PEM private key for --cluster-cert-file.
     #[arg(long, env = "WK_CLUSTER_KEYFILE", value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
 
-    /// The authorities that sign the certificates of nodes
+    /// PEM certificates of the CAs that sign the node certificates.
     #[arg(long, env = "WK_CLUSTER_CAFILE", value_name = "FILE")]
     cluster_ca_file: Option<PathBuf>,
 }
 
 impl TlsArgs {
+    /// Returns `true` if at least one client or HTTP port uses TLS.
     fn has_port(&self) -> bool {
         self.wss_addr.is_some() || self.tls_tcp_addr.is_some() || !self.https.is_empty()
     }
 
-    /// A warning, if a certificate is named in vain.
+    /// Returns a warning if a certificate or key is set but no port uses it.
     pub fn unused_setting_warning(&self) -> Option<String> {
         let unused = (self.cert_file.is_some() || self.key_file.is_some()) && !self.has_port();
-        unused.then(|| "wssConfig has no effect: no port has TLS without wssAddr, tls.tcpAddr or tls.https.".to_owned())
+        unused.then(|| "wssConfig has no effect: set wssAddr, tls.tcpAddr or tls.https to enable TLS.".to_owned())
     }
 
+    /// Returns the TLS configuration.
+    ///
     /// # Errors
-    /// What is missing.
+    /// Fails if a required certificate, key or CA file is not specified.
     pub fn settings(&self) -> Result<TlsConfig, String> {
         let public = match (self.cert_file.clone(), self.key_file.clone()) {
             _ if !self.has_port() => None,
@@ -70,8 +73,9 @@ impl TlsArgs {
     }
 }
 
-const MISSING_CERTIFICATE: &str = "wssAddr, tls.tcpAddr and tls.https need a certificate: set wssConfig.certFile and wssConfig.keyFile \
-                              (--cert-file, --key-file). If a proxy does the TLS, name that with external.wssAddr instead.";
+const MISSING_CERTIFICATE: &str = "wssAddr, tls.tcpAddr and tls.https need a certificate: set wssConfig.certFile and \
+                                   wssConfig.keyFile (--cert-file, --key-file). If a proxy terminates TLS, set \
+                                   external.wssAddr to the proxy's address instead.";
 const INCOMPLETE_CLUSTER_TLS: &str =
     "TLS between nodes needs all of cluster.certFile, cluster.keyFile and cluster.caFile.";
 

@@ -1,4 +1,5 @@
-//! The options of `wukongim run` about calls to back ends (webhooks-and-config 1.1).
+//! The options for calls to the backend: webhooks, the before-send check, the token check and the data source
+//! (webhooks-and-config 1.1).
 
 use super::duration::parse_duration;
 use clap::builder::BoolishValueParser;
@@ -11,146 +12,147 @@ use wukong_hooks::webhook::limits::{BATCH_SIZE_MAX, NOTIFY_CONCURRENCY};
 use wukong_hooks::webhook::{Address, BodyOptions, Role, Secret, Settings};
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Calls to your back end (docs/guide/hooks.md)")]
+#[command(next_help_heading = "Webhooks (docs/guide/hooks.md)")]
 pub struct WebhookArgs {
-    /// Where your back end is told of messages, of who missed them and of who is online
+    /// URL that receives webhook events: new messages, offline recipients and online status changes.
     #[arg(long, env = "WK_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
     webhook_http_addr: Option<Address>,
 
-    /// The same over gRPC, with https:// in front for TLS; then nothing goes over HTTP
+    /// gRPC address that receives webhook events. Add the prefix `https://` for TLS. Overrides --webhook-http-addr.
     #[arg(long, env = "WK_WEBHOOK_GRPCADDR", value_name = "HOST:PORT", value_parser = Address::grpc)]
     webhook_grpc_addr: Option<Address>,
 
-    /// Tell only of these events [default: msg.notify,msg.offline,user.onlinestatus]
+    /// Send only these events. Repeatable. [default: msg.notify,msg.offline,user.onlinestatus]
     #[arg(long, env = "WK_WEBHOOK_FOCUSEVENTS", value_name = "EVENT", value_delimiter = ',', value_parser = parse_event)]
     webhook_focus_events: Vec<FeedKind>,
 
-    /// Secret by which back ends know that a call is from this server; for all calls of this section
+    /// Secret that lets the backend authenticate calls from this server. Applies to all calls in this section.
     #[arg(long, env = "WK_WEBHOOK_SECRET", value_name = "SECRET", hide_env_values = true, value_parser = Secret::new)]
     webhook_secret: Option<Secret>,
 
-    /// Certificates in PEM that all calls of this section trust [default: those of the system]
+    /// PEM certificates of the CAs to trust for all calls in this section. [default: the system's CA certificates]
     #[arg(long, env = "WK_WEBHOOK_CAFILE", value_name = "FILE")]
     webhook_ca_file: Option<PathBuf>,
 
-    /// For so long messages gather for one msg.notify; more than 1s counts as 1s
+    /// Time to collect messages for one msg.notify call. Values above 1s are reduced to 1s.
     #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", value_name = "TIME", default_value = "500ms", value_parser = parse_duration)]
     webhook_interval: Duration,
 
-    /// Messages of one msg.notify at most
+    /// Maximum number of messages in one msg.notify call.
     #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTCOUNTPERPUSH", value_name = "NUMBER", default_value_t = limits::HOOK_BATCH,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_SIZE_MAX)))]
     webhook_batch: u32,
 
-    /// A call without an answer has failed after this
+    /// Timeout of a webhook call.
     #[arg(long, env = "WK_WEBHOOK_TIMEOUT", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     webhook_timeout: Duration,
 
-    /// Pauses after failures grow up to this
+    /// Maximum delay between retries of a failed call.
     #[arg(long, env = "WK_WEBHOOK_MAXBACKOFF", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     webhook_max_backoff: Duration,
 
-    /// What still fails when it is so old becomes a dead letter (`wukongim hooks list`)
+    /// Events that still fail at this age become dead letters. See `wukongim hooks list`.
     #[arg(long, env = "WK_WEBHOOK_MAXRETRYAGE", value_name = "TIME", default_value = "1d", value_parser = parse_duration)]
     webhook_max_retry_age: Duration,
 
-    /// Leave commands (sync_once) out of msg.notify and msg.offline
+    /// Omit command messages (sync_once) from msg.notify and msg.offline.
     #[arg(long, env = "WK_WEBHOOK_SKIPCOMMANDS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
           value_parser = BoolishValueParser::new())]
     webhook_skip_commands: bool,
 
-    /// Commands that are told all the same, by the `cmd` of their payload: those that make a phone ring
+    /// Commands that are sent despite --webhook-skip-commands, matched by the `cmd` field of the payload. The defaults
+    /// are call invitations. Repeatable.
     #[arg(long, env = "WK_WEBHOOK_KEEPCOMMANDS", value_name = "CMD", value_delimiter = ',',
           default_values = ["room.invoke", "rtc.p2p.invoke"])]
     webhook_keep_commands: Vec<String>,
 
-    /// Leave out of msg.offline whoever has any connection, not only who has that of a master device
+    /// Omit users with any connection from msg.offline. By default, only a master device counts as online.
     #[arg(long, env = "WK_WEBHOOK_ANYCONNECTIONISONLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
           value_parser = BoolishValueParser::new())]
     webhook_any_connection_is_online: bool,
 
-    /// Name in msg.offline the devices that its recipients have online
+    /// Include the online devices of each recipient in msg.offline.
     #[arg(long, env = "WK_WEBHOOK_ONLINEDEVICES", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
           value_parser = BoolishValueParser::new())]
     webhook_online_devices: bool,
 
-    /// Send msg.stream with the whole text when a stream has ended
+    /// Send a msg.stream event with the full text when a stream ends.
     #[arg(long, env = "WK_WEBHOOK_STREAMEVENT", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
           value_parser = BoolishValueParser::new())]
     webhook_stream_event: bool,
 
-    /// Calls of one event that may be under way at once; of msg.notify at most 4 for each shard [default: 16 for each shard]
+    /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard. [default: 16 per shard]
     #[arg(long, env = "WK_EVENTPOOLSIZE", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     webhook_concurrency: Option<u32>,
 
-    /// Compress lists of more recipients than this in msg.offline; 0: none
+    /// Compress the recipient list of msg.offline if it has more entries than this. 0 disables compression.
     #[arg(long, env = "WK_CHANNEL_SUBSCRIBERCOMPRESSOFCOUNT", value_name = "NUMBER", default_value_t = 0)]
     webhook_compress_above: usize,
 
-    /// Where msg.notify of agent channels (type 11) goes instead
+    /// URL that receives msg.notify for agent channels (type 11), instead of the main webhook.
     #[arg(long, env = "WK_AGENT_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
     agent_webhook_http_addr: Option<Address>,
 
-    /// Where your back end is asked before a message of a client is accepted
+    /// URL that is called to allow or reject each client message before it is accepted.
     #[arg(long, env = "WK_BEFORESEND_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
     before_send_http_addr: Option<Address>,
 
-    /// The same over gRPC
+    /// gRPC address for the before-send check. Overrides --before-send-http-addr.
     #[arg(long, env = "WK_BEFORESEND_GRPCADDR", value_name = "HOST:PORT", value_parser = Address::grpc)]
     before_send_grpc_addr: Option<Address>,
 
-    /// It has so long for a message, 5s at most
+    /// Timeout of the before-send check, at most 5s.
     #[arg(long, env = "WK_BEFORESEND_TIMEOUT", value_name = "TIME", default_value = "1s",
           value_parser = |text: &str| parse_bounded_duration(text, limits::INTERCEPT_TIMEOUT))]
     before_send_timeout: Duration,
 
-    /// Ask only in channels of these types [default: all]
+    /// Run the before-send check only for these channel types. Repeatable. [default: all]
     #[arg(long, env = "WK_BEFORESEND_CHANNELTYPES", value_name = "TYPE", value_delimiter = ',')]
     before_send_channel_types: Vec<u8>,
 
-    /// Let messages pass when it does not answer; else they are refused
+    /// Accept a message if the before-send check gets no response. By default, the message is rejected.
     #[arg(long, env = "WK_BEFORESEND_FAILOPEN", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
           value_parser = BoolishValueParser::new())]
     before_send_fail_open: bool,
 
-    /// Let them pass in channels of these types, and refuse them in all others
+    /// Fail open only for these channel types, and fail closed for all others. Repeatable.
     #[arg(long, env = "WK_BEFORESEND_FAILOPENCHANNELTYPES", value_name = "TYPE", value_delimiter = ',')]
     before_send_fail_open_channel_types: Vec<u8>,
 
-    /// Where your back end is asked at each login whether the token is right; turns --token-auth on, and stored tokens are not used
+    /// URL that is called to verify the token at each login. Enables --token-auth, and stored tokens are not used.
     #[arg(long, env = "WK_TOKENCHECK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
     token_check_http_addr: Option<Address>,
 
-    /// The same over gRPC
+    /// gRPC address for the token check. Overrides --token-check-http-addr.
     #[arg(long, env = "WK_TOKENCHECK_GRPCADDR", value_name = "HOST:PORT", value_parser = Address::grpc)]
     token_check_grpc_addr: Option<Address>,
 
-    /// It has so long for a login, 5s at most; without its answer nobody gets in
+    /// Timeout of the token check, at most 5s. Without a response, the login is rejected.
     #[arg(long, env = "WK_TOKENCHECK_TIMEOUT", value_name = "TIME", default_value = "3s",
           value_parser = |text: &str| parse_bounded_duration(text, limits::AUTH_TIMEOUT))]
     token_check_timeout: Duration,
 
-    /// Where your back end is asked for its system accounts
+    /// URL from which the server fetches the list of system accounts.
     #[arg(long, env = "WK_DATASOURCE_ADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
     datasource_addr: Option<Address>,
 
-    /// It is asked again after this
+    /// Interval between fetches of the system accounts.
     #[arg(long, env = "WK_DATASOURCE_INTERVAL", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     datasource_interval: Duration,
 }
 
 impl WebhookArgs {
-    /// Logins are judged by the back end.
+    /// Returns `true` if the backend verifies login tokens.
     pub fn checks_tokens(&self) -> bool {
         self.token_check_grpc_addr.is_some() || self.token_check_http_addr.is_some()
     }
 
-    /// A warning for each setting that does nothing because of another one.
+    /// Returns a warning for each setting that has no effect because of another setting.
     pub fn unused_setting_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (section, http, grpc) in [
@@ -169,14 +171,14 @@ impl WebhookArgs {
         ] {
             if is_set && self.before_send_http_addr.is_none() && self.before_send_grpc_addr.is_none() {
                 warnings.push(format!(
-                    "beforeSend.{key} has no effect: nobody is asked without beforeSend.httpAddr or grpcAddr."
+                    "beforeSend.{key} has no effect: neither beforeSend.httpAddr nor beforeSend.grpcAddr is set."
                 ));
             }
         }
         warnings
     }
 
-    /// For this node with so many shards.
+    /// Returns the webhook settings for node `node` with `shards` shards.
     pub fn settings(&self, node: NodeId, shards: u8) -> Settings {
         let prefer_grpc = |grpc: &Option<Address>, http: &Option<Address>| grpc.as_ref().or(http.as_ref()).cloned();
         let webhook = |receiver, kinds: &[FeedKind]| {
@@ -219,6 +221,7 @@ impl WebhookArgs {
         focus.contains(&kind) || if kind == FeedKind::Stream { self.webhook_stream_event } else { focus.is_empty() }
     }
 
+    /// Returns the per-shard configuration of one feed. The node-wide concurrency is divided among the shards.
     fn feed_config(&self, receiver: Receiver, kind: FeedKind, shards: u8) -> FeedConfig {
         let kept_commands = || self.webhook_keep_commands.iter().map(|name| name.as_str().into()).collect();
         let mut feed = FeedConfig {
@@ -268,5 +271,5 @@ fn parse_event(name: &str) -> Result<FeedKind, String> {
 fn parse_bounded_duration(text: &str, max: Duration) -> Result<Duration, String> {
     Some(parse_duration(text)?)
         .filter(|time| *time <= max)
-        .ok_or_else(|| format!("a client waits for it, so {max:?} at most"))
+        .ok_or_else(|| format!("the maximum is {max:?}, because the client waits for this call"))
 }

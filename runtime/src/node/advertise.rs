@@ -1,10 +1,14 @@
-//! What `GET /route` tells clients: what the operator said, in a form that they can use, else the address they can reach most probably.
+//! Computes the addresses that this node advertises to clients (`GET /route`) and to other nodes.
+//!
+//! Configured addresses are normalized to the form that client SDKs accept. Missing ones are derived from the listen
+//! addresses and the host's LAN address.
 
 use super::{ExternalAddrs, ListenAddrs};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use wukong_net::cluster::Addresses;
 use wukong_util::access::Host;
 
+/// Returns the addresses for `GET /route`.
 pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAddrs) -> Addresses {
     let host = |bound: SocketAddr| match &external.ip {
         Some(ip) => Host::from_address(ip).map_or_else(|| ip.clone(), |host| host.to_string()),
@@ -28,27 +32,30 @@ pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAdd
     }
 }
 
-/// Where others of this network reach a socket most probably.
+/// Returns the address at which other hosts can most likely reach a listener bound to `bound`.
 pub(super) fn reachable_addr(bound: SocketAddr) -> SocketAddr {
     if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
 }
 
-/// The same for the network by which this machine reaches the founder, which need not be that of its default route.
+/// Like [`reachable_addr`], but uses the interface that routes to `bootstrap_node`, which may differ from that of the
+/// default route.
 pub(super) async fn reachable_addr_via(bootstrap_node: &str, bound: SocketAddr) -> SocketAddr {
     let resolved = tokio::net::lookup_host(bootstrap_node).await.into_iter().flatten();
-    // A founder on this machine tells nothing about the way of the others.
+    // Skip loopback: a bootstrap node on this host does not show which interface remote nodes can reach.
     let source = resolved.filter_map(source_ip_for).find(|ip| !ip.is_loopback() && bound.ip().is_unspecified());
     source.map_or_else(|| reachable_addr(bound), |ip| SocketAddr::new(ip, bound.port()))
 }
 
-/// The SDKs split it at its last colon: no scheme, an address of IPv6 in brackets, and always a port.
+/// Normalizes `text` to `host:port`, using `port` if it has none. The SDKs split the address at its last colon, so it
+/// must have a port, no scheme, and brackets around an IPv6 address.
 fn host_and_port(text: &str, port: u16) -> String {
     let bare = bracket_ipv6(text.split_once("://").map_or(text, |(_, rest)| rest));
     let has_port = Host::parse_with_port(&bare).is_some_and(|(_, port)| port.is_some());
     if has_port { bare } else { format!("{}:{port}", bare.trim_end_matches(':')) }
 }
 
-/// Browsers open nothing else than `ws://` and `wss://`.
+/// Normalizes `text` to a `ws://` or `wss://` URL, because browsers accept no other scheme. `scheme` is used if `text`
+/// has none.
 fn websocket_url(scheme: &str, text: &str) -> String {
     let (scheme, rest) = match text.split_once("://") {
         Some((given_scheme, rest)) if given_scheme.eq_ignore_ascii_case("http") => ("ws", rest),
@@ -59,18 +66,18 @@ fn websocket_url(scheme: &str, text: &str) -> String {
     format!("{scheme}://{}", bracket_ipv6(rest))
 }
 
-/// An address of IPv6 that stands alone, with the brackets that keep it from the port.
+/// Adds brackets if `text` is a bare IPv6 address.
 fn bracket_ipv6(text: &str) -> String {
     text.parse::<Ipv6Addr>().map_or_else(|_| text.to_owned(), |ip| format!("[{ip}]"))
 }
 
-/// The address from which packets to the outside would leave.
+/// Returns the source address of the default route, or 127.0.0.1 if there is no such route.
 fn lan_address() -> IpAddr {
-    // A documentation address: any that is not local does.
+    // Any non-local destination works. This one is reserved for documentation (RFC 5737).
     source_ip_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-/// The address from which packets would leave for there. Nothing is sent.
+/// Returns the source address that the kernel would use to reach `destination`. Sends no packets.
 fn source_ip_for(destination: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(destination).ok()?;

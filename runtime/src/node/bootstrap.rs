@@ -1,4 +1,7 @@
-//! Drives [`Bootstrap`] at every start of a node that has peers: until there is a charter, and once around to compare settings.
+//! Drives the [`Bootstrap`] state machine at each start of a cluster node.
+//!
+//! The node exchanges [`NodeInfo`] with its peers until the cluster identity is known. If the cluster is already
+//! bootstrapped, it contacts each peer once to compare settings.
 
 use super::{NodeConfig, PeerOptions, StartError, advertise};
 use crate::logging::print_line;
@@ -24,54 +27,61 @@ use wukong_storage::DataDir;
 use wukong_util::clock::Clock;
 use wukong_util::limits::SLOTS;
 
-/// Between two cards for one node.
+/// Interval between `NodeInfo` requests to one node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// For its answer. A start is so much later when a member stands still.
+/// Timeout of a `NodeInfo` request. A stalled member delays the start by this long.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections to the HTTP API that are served meanwhile.
+/// Maximum number of HTTP API connections during bootstrap.
 const API_CONNECTIONS_MAX: usize = 32;
-/// The revision among the settings of a card.
+/// The key of the settings revision in `NodeInfo::settings`.
 const REVISION_KEY: &str = "cluster.settingsRevision";
-/// Among them until the founding: the backup that the node begins with.
+/// The key in `NodeInfo::settings` of the backup that the node was restored from. It is present only until the cluster
+/// is bootstrapped.
 const BACKUP_KEY: &str = "backup";
 
-/// What the rest of the start needs.
+/// The results of bootstrap that the rest of the startup needs.
 pub(super) struct BootstrapResult {
-    /// What this node expects in the cluster's slot.
+    /// The state that this node expects to find in the cluster slot.
     pub state: ClusterState,
     pub info: NodeInfo,
     pub rpc_transport: Arc<RpcTransport>,
     pub incoming_rpcs: IncomingRpcs,
 }
 
-/// What was written alone is in no other replica, and what a member wrote alone would contradict the others.
+/// Rejects a switch between standalone and cluster mode.
+///
+/// Data that a standalone node wrote exists on no other replica. A cluster member that runs standalone would diverge
+/// from the other members.
 pub(super) fn check_directory(dir: &DataDir, has_peers: bool) -> Result<(), StartError> {
     let path = dir.path().display();
     let has_served = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
     match dir.bootstrap_state() {
         BootstrapState::Free if has_peers && has_served => Err(StartError::Cluster(format!(
-            "the data directory {path} has served alone and may hold messages, and a node cannot grow into a cluster yet. Give this node an \
-             empty data directory, or start it without --peer, --nodes and --join."
+            "the data directory {path} was used by a standalone node and may contain messages. Converting a \
+             standalone node to a cluster is not supported yet. Use an empty data directory, or start without \
+             --peer, --nodes and --join."
         ))),
         BootstrapState::Promised(_) | BootstrapState::Bootstrapped(_) if !has_peers => {
             Err(StartError::Cluster(format!(
-                "the data directory {path} belongs to a cluster and cannot serve alone. Start it as before, with --peer, --nodes or --join; \
-             a node alone needs a data directory of its own."
+                "the data directory {path} belongs to a cluster and cannot be used standalone. Start the node with \
+                 --peer, --nodes or --join as before, or use a separate data directory for a standalone node."
             )))
         }
         _ => Ok(()),
     }
 }
 
-/// Tells whether two texts are equal, and nothing more to whoever lacks the secret.
+/// Returns a truncated HMAC of `text`. Nodes use it to compare values without revealing them to anyone who lacks
+/// `secret`.
 pub(super) fn fingerprint(secret: &str, text: &str) -> u64 {
-    // HMAC takes a key of any length.
+    // HMAC accepts keys of any length.
     let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap_or_else(|_| unreachable!());
     let digest = mac.chain_update("setting ").chain_update(text).finalize().into_bytes();
     digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// With other values, who may log in or write, and what is found, would depend on the node that happens to lead.
+/// Returns the settings that must be equal on all nodes. Otherwise, logins, send permissions and search results would
+/// depend on which node is the leader.
 fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
     let mask = |token: &String| format!("one with the fingerprint {:016x}", fingerprint(secret, token));
     let settings = [
@@ -83,15 +93,16 @@ fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
         ("search.on", config.search.to_string()),
         ("plugin.failClosed", format!("{:?}", BTreeSet::from_iter(&config.plugins.fail_closed))),
     ];
-    // Their addresses may differ: each node may have a back end beside it.
+    // Compare only whether a receiver is set, because each node may have its own local backend.
     let receivers = ["beforeSend", "tokenCheck", "datasource"]
         .map(|name| (name, if config.webhooks.has_receiver(name) { "set" } else { "not set" }.to_owned()));
     settings.into_iter().chain(receivers).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// Returns when this node is a member. It may be dropped at any time.
+/// Runs until this node is a member of a bootstrapped cluster. The future may be dropped at any time.
 ///
-/// `strangers` are the places at the peers' port, as many as later: members that are done dial all streams of their links meanwhile.
+/// `unauthenticated_max` limits the unauthenticated connections on the peer port. It is as high as after startup,
+/// because members that finish earlier already dial all streams of their links.
 pub(super) async fn run(
     config: &NodeConfig,
     options: &PeerOptions,
@@ -101,7 +112,7 @@ pub(super) async fn run(
     unauthenticated_max: usize,
     seed: [u8; 32],
 ) -> Result<BootstrapResult, StartError> {
-    let listen_error = |e| StartError::Cluster(format!("cannot listen while the cluster is founded: {e}."));
+    let listen_error = |e| StartError::Cluster(format!("failed to listen during cluster bootstrap: {e}."));
     let bound = peer_port.local_addr().map_err(listen_error)?;
     let addr = match (&options.addr, options.join.first()) {
         (Some(configured), _) => configured.clone(),
@@ -111,7 +122,7 @@ pub(super) async fn run(
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
     let settings = shared_settings(config, &options.secret);
     let mut info = NodeInfo::new(member, options.plan.clone(), settings.clone(), dir.bootstrap_state().clone());
-    // So nodes are linked only within one revision, and whichever of them leads stores it.
+    // Only nodes with the same revision can link, so the stored revision does not depend on which node leads.
     info.settings.insert(REVISION_KEY.to_owned(), config.settings_revision.to_string());
     if !matches!(dir.bootstrap_state(), BootstrapState::Bootstrapped(_)) {
         let backup = restored_from(dir.path()).map_err(StartError::Restore)?;
@@ -141,18 +152,21 @@ pub(super) async fn run(
     })
 }
 
+/// Performs the I/O for [`Bootstrap`]: node RPCs, timer ticks and writes to the data directory.
 struct BootstrapDriver<'a> {
     bootstrap: Bootstrap,
     options: &'a PeerOptions,
     dir: &'a mut DataDir,
     clock: Clock,
-    /// The last answer from each address.
+    /// The last response or error from each address.
     responses: BTreeMap<String, Result<NodeInfo, RpcTransportError>>,
-    /// For whom it waits, as the probes tell it.
+    /// The current status message, which the HTTP probes return.
     status: watch::Sender<String>,
 }
 
 impl BootstrapDriver<'_> {
+    /// Polls all known addresses and responds to their requests. Returns when the cluster identity is known and each
+    /// address has responded or failed at least once.
     async fn run(
         &mut self,
         rpc_transport: &Arc<RpcTransport>,
@@ -183,7 +197,7 @@ impl BootstrapDriver<'_> {
                 Some((request, reply_to)) = incoming_rpcs.recv() => {
                     if let Some(ClusterRpc::NodeInfo(info)) = rpc::decode(&request) {
                         self.on_node_info(&info)?;
-                        // Who has gone asks again.
+                        // If the requester has disconnected, it will retry.
                         let _ = reply_to.send(rpc::encode_response(Ok(self.bootstrap.info())));
                     }
                 }
@@ -198,7 +212,8 @@ impl BootstrapDriver<'_> {
         }
     }
 
-    /// One node of another cluster may be the one that is wrong. Where all that answer agree, and are several, it is this one.
+    /// Fails if several nodes responded as bootstrapped and all of them belong to one other cluster. A single such node
+    /// is not enough, because that node may be the misconfigured one.
     fn check_cluster_id(&self, local: &ClusterIdentity) -> Result<(), StartError> {
         let bootstrapped = self.responses.values().flatten().filter_map(|info| match &info.state {
             BootstrapState::Bootstrapped(cluster_identity) => Some((info.member.node.0, cluster_identity.cluster)),
@@ -207,8 +222,8 @@ impl BootstrapDriver<'_> {
         let (nodes, clusters): (BTreeSet<u16>, BTreeSet<u128>) = bootstrapped.unzip();
         match Vec::from_iter(clusters)[..] {
             [remote_id] if remote_id != local.cluster && nodes.len() > 1 => Err(StartError::Cluster(format!(
-                "the data directory {} belongs to another cluster ({:032x}) than the nodes {:?} do ({remote_id:032x}). Start this node \
-                 with the directory that it has in theirs, or correct the addresses of the other nodes.",
+                "the data directory {} belongs to another cluster ({:032x}) than nodes {:?} ({remote_id:032x}). \
+                 Start this node with its data directory for that cluster, or correct the peer addresses.",
                 self.dir.path().display(),
                 local.cluster,
                 Vec::from_iter(nodes)
@@ -217,6 +232,7 @@ impl BootstrapDriver<'_> {
         }
     }
 
+    /// Passes a peer's `NodeInfo` to the state machine and persists any change of the bootstrap state.
     fn on_node_info(&mut self, info: &NodeInfo) -> Result<(), StartError> {
         if let Some(state) = self.bootstrap.on_node_info(self.clock.now().mono, info).map_err(to_start_error)? {
             self.dir.set_bootstrap_state(state.clone())?;
@@ -233,12 +249,12 @@ impl BootstrapDriver<'_> {
             Ok(info) if info.member == self.bootstrap.info().member && listed.is_some() => {
                 let (local_id, listed) = (info.member.node, listed.map_or(0, |(id, _)| id.0));
                 return Err(StartError::Cluster(format!(
-                    "this is node {local_id}, but the list has its address {addr} under the id {listed}. Start it with --node-id {listed}, \
-                     or correct the list."
+                    "this is node {local_id}, but the peer list assigns its address {addr} to node {listed}. \
+                     Start it with --node-id {listed}, or correct the list."
                 )));
             }
             Ok(info) => self.on_node_info(info)?,
-            // The founder's secret is the cluster's. Otherwise it is open which of the two is wrong.
+            // The bootstrap node's secret is authoritative. With any other peer, either side could be wrong.
             Err(error @ RpcTransportError::SecretMismatch)
                 if is_bootstrap_node && self.bootstrap.identity().is_none() =>
             {
@@ -250,17 +266,17 @@ impl BootstrapDriver<'_> {
         Ok(())
     }
 
-    /// Says for whom it waits, when that has changed.
+    /// Publishes and prints which nodes the bootstrap is waiting for, if that has changed.
     fn report_status(&self) {
         let mut infos = [self.bootstrap.info()].into_iter().chain(self.responses.values().flatten());
         let bootstrap_node = infos.find(|info| info.is_bootstrap_node());
         let waiting_for = match (bootstrap_node, &self.options.plan) {
             (Some(bootstrap_node), _) => describe_missing(bootstrap_node),
-            (None, BootstrapPlan::List(nodes)) => format!("node {}, the founder", nodes[0]),
-            (None, _) => "the founder (--join has to name the node that has --nodes)".to_owned(),
+            (None, BootstrapPlan::List(nodes)) => format!("node {}, the bootstrap node", nodes[0]),
+            (None, _) => "the bootstrap node (--join must point to the node started with --nodes)".to_owned(),
         };
-        let message = format!("the cluster is not founded yet: waiting for {waiting_for}");
-        // Who has reached the founder since is not missed.
+        let message = format!("the cluster is not bootstrapped yet: waiting for {waiting_for}");
+        // Hide connection errors for nodes that have since reached the bootstrap node.
         let is_missing =
             |addr: &str| !bootstrap_node.is_some_and(|info| info.discovered.iter().any(|m| m.addr == addr));
         let errors = self.responses.iter().filter_map(|(addr, response)| {
@@ -278,19 +294,20 @@ impl BootstrapDriver<'_> {
     }
 }
 
+/// Converts a join error, with specific messages for a different backup and for an old settings revision.
 fn to_start_error(error: ClusterJoinError) -> StartError {
     match error {
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
             StartError::Restore(format!(
-                "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty data directory for \
-             every node of the new cluster."
+                "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty \
+                 data directory for every node of the new cluster."
             ))
         }
         other => detect_old_revision(other).into(),
     }
 }
 
-/// A revision that is behind is no setting to correct like the others.
+/// Converts a mismatch in which the local settings revision is lower to `OldRevision`, which has a different remedy.
 fn detect_old_revision(error: ClusterJoinError) -> ClusterJoinError {
     let ClusterJoinError::SettingMismatch { key, local, remote, .. } = &error else { return error };
     match (local.parse::<u64>(), remote.parse()) {
@@ -301,26 +318,28 @@ fn detect_old_revision(error: ClusterJoinError) -> ClusterJoinError {
     }
 }
 
+/// Returns a hint to append to `error`, or an empty string if the error already explains itself.
 fn remedy(error: &RpcTransportError) -> &'static str {
     match error {
         RpcTransportError::SecretMismatch => "",
         RpcTransportError::Failed(error) if error.starts_with(explain::PREFIX) => "",
         RpcTransportError::Failed(_) => {
-            " (does that node run, and is this its port for other nodes, 11110 by default?)"
+            " (check that the node is running and that this is its peer port, 11110 by default)"
         }
     }
 }
 
+/// Describes the nodes that `bootstrap_node` is still waiting for.
 fn describe_missing(bootstrap_node: &NodeInfo) -> String {
     let discovered: Vec<u16> = bootstrap_node.discovered.iter().map(|m| m.node.0).collect();
     match (&bootstrap_node.plan, bootstrap_node.plan.size().unwrap_or(0).saturating_sub(discovered.len())) {
-        (_, 0) => format!("the nodes {discovered:?} to agree"),
+        (_, 0) => format!("nodes {discovered:?} to agree"),
         (BootstrapPlan::List(nodes), _) => {
             let absent = nodes.iter().filter(|node| !discovered.contains(&node.0));
             absent.map(|node| format!("node {node}")).collect::<Vec<_>>().join(" and ")
         }
         (_, remaining) => format!(
-            "{remaining} more beside the nodes {discovered:?}, started with --join {}",
+            "{remaining} more in addition to nodes {discovered:?}; start them with --join {}",
             bootstrap_node.member.addr
         ),
     }

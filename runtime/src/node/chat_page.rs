@@ -1,11 +1,11 @@
-//! Opens the port of the chat page when a node starts.
+//! Opens the port of the chat page during node startup.
 
 use super::{ListenAddrs, NodeConfig, StartError};
 use wukong_http::demo::{DEFAULT_ADDR, DemoServer, Endpoints};
 use wukong_net::cluster::Addresses;
 use wukong_net::tls::HttpPort;
 
-/// `None`: the page is disabled, or its default port is in use.
+/// Binds the port of the chat page. Returns `None` if the page is disabled or its default port is in use.
 pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option<DemoServer>, StartError> {
     let Some(options) = &config.demo else { return Ok(None) };
     let addr = options.addr.unwrap_or(DEFAULT_ADDR);
@@ -17,7 +17,7 @@ pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option
     })
 }
 
-/// The addresses and login requirements that the page is given.
+/// Returns the addresses and login requirements that the server passes to the page.
 pub(super) fn endpoints(config: &NodeConfig, bound: ListenAddrs, advertised: &Addresses) -> Endpoints {
     Endpoints {
         http: bound.http,

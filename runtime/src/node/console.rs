@@ -1,4 +1,4 @@
-//! The console's part in the start of a node.
+//! Opens the port of the web console during node startup.
 
 use super::NodeConfig;
 use super::start::StartError;
@@ -8,7 +8,7 @@ use wukong_http::console::{Console, DEFAULT_ADDR};
 use wukong_net::reactor::listen::bind;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
 
-/// A console that listens, and is not served yet.
+/// A console whose port is bound but not served yet.
 pub(super) struct ConsolePort {
     pub listener: TcpListener,
     pub addr: SocketAddr,
@@ -17,7 +17,10 @@ pub(super) struct ConsolePort {
 }
 
 impl ConsolePort {
-    /// `None`: it is off, or another program has the default port, which keeps no second server on a machine from starting.
+    /// Binds the console's port and loads its state.
+    ///
+    /// Returns `None` if the console is disabled or its default port cannot be bound. The latter is not an error, so
+    /// that a second server can start on the same host.
     pub fn open(config: &NodeConfig, tls: &Tls) -> Result<Option<Self>, StartError> {
         let Some(options) = &config.console else { return Ok(None) };
         let addr = options.addr.unwrap_or(DEFAULT_ADDR);

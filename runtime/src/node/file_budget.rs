@@ -1,50 +1,55 @@
-//! Who may have how many files open. Every connection is one, and so is every table of the database.
+//! Divides the process's file descriptor limit among client connections, the HTTP API, peers, hooks and the database.
 //!
-//! The parts never add up to more than the process may open, so that no crowd at one of the ports takes the last file from
-//! another port or from the database. With a limit of 1,024 and one shard, for instance, the database gets 288, the HTTP API
-//! 117 and clients 579.
+//! The shares never exceed the limit in total, so a connection flood on one port cannot starve another port or the
+//! database. For example, with a limit of 1,024 and one shard, the database gets 288 descriptors, the HTTP API 117 and
+//! clients 579.
 
 use std::fmt;
 use wukong_api::limits;
 
-/// Standard streams, locks, logs, the event queues of the process and of the HTTP API, what is open for a moment.
+/// Descriptors for standard streams, locks, logs, the event queues of the main and HTTP threads, and short-lived files.
 const PROCESS_OVERHEAD: u64 = 32;
-/// Of a shard: two listeners with the connection that each is about to close, its event queues, its flight recording.
+/// Descriptors per shard: two listeners, one connection per listener that is about to be closed, event queues and the
+/// flight recording.
 const SHARD_OVERHEAD: u64 = 8;
-/// Of the database beside its tables: logs, the manifest, tables that are being written.
+/// Descriptors for database files other than open SST files: logs, the manifest, and SST files that are being written.
 const DATABASE_OVERHEAD: u64 = 32;
-/// Tables that the database keeps open: at least, and as far as a quarter of the limit allows.
+/// Minimum and maximum number of open SST files. Within this range, they get up to a quarter of the limit.
 const SST_FILES_RANGE: (u64, u64) = (64, 2_048);
-/// Connections of the HTTP API, as far as an eighth allows.
+/// Minimum and maximum number of HTTP API connections. Within this range, they get up to an eighth of the limit.
 const API_CONNS_RANGE: (u64, u64) = (8, 1_024);
-/// Connections of the peers' port that have not proved anything, as far as a sixteenth allows.
+/// Minimum and maximum number of unauthenticated connections on the peer port. Within this range, they get up to a
+/// sixteenth of the limit.
 const UNAUTHENTICATED_RANGE: (u64, u64) = (8, 128);
-/// Streams of the link to a node, each on a connection of its own: those that end and those that begin; and enquiries each way.
+/// Descriptors per remote node: one connection per stream of the closing link and of the new link, plus node RPCs in
+/// both directions.
 const FILES_PER_LINK: u64 = 8 + 2 * wukong_net::cluster::RPCS_PER_NODE_MAX as u64;
-/// Below this a shard is of no use.
+/// Minimum number of client connections for a shard to be useful.
 const CLIENTS_PER_SHARD_MIN: u64 = 8;
 
-/// Files that a node may have open, by what they are for.
+/// The number of file descriptors that a node may use for each purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileBudget {
-    /// Connections of clients, those that are being closed included; of the whole node.
+    /// Client connections on all shards, including connections that are closing.
     pub clients: usize,
-    /// Connections of the HTTP API, those that are being closed included.
+    /// HTTP API connections, including connections that are closing.
     pub api: usize,
-    /// Connections at the peers' port that are no links yet.
+    /// Connections on the peer port that have not authenticated yet.
     pub unauthenticated: usize,
-    /// Connections of links. One node more or less changes it.
+    /// Connections for links and node RPCs, proportional to the number of peers.
     pub links: usize,
-    /// Connections to back ends.
+    /// Connections to backends.
     pub hooks: usize,
-    /// Tables of the database.
+    /// Open SST files of the database.
     pub sst_files: u64,
 }
 
-/// A process that may open so few files cannot be a node. `Display` gives the remedy.
+/// The open file limit is too low to run a node. The `Display` text includes the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileLimitError {
+    /// The number of file descriptors that are available to the node.
     pub limit: u64,
+    /// The minimum number that the configured shards and peers need.
     pub required: u64,
 }
 
@@ -52,18 +57,19 @@ impl fmt::Display for FileLimitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "this process may open {} files, and a node with these shards and peers needs {} at the very least, thousands for \
-             thousands of clients. Raise the limit: ulimit -n, LimitNOFILE= in a systemd unit, --ulimit nofile= for a container.",
+            "the open file limit is {}, but a node with this number of shards and peers needs at least {}, plus one \
+             per client. Raise the limit: `ulimit -n` in a shell, LimitNOFILE= in systemd, or --ulimit nofile= in \
+             Docker.",
             self.limit, self.required
         )
     }
 }
 
 impl FileBudget {
-    /// Divides `limit` among the parts of a node with so many shards and other nodes.
+    /// Divides `limit` descriptors for a node with `shards` shards and `peers` other nodes.
     ///
     /// # Errors
-    /// The least that each part needs is more.
+    /// Fails if `limit` is below the sum of the minimum shares.
     pub fn new(limit: u64, shards: u8, peers: usize) -> Result<Self, FileLimitError> {
         let (shards, peers) = (u64::from(shards), peers as u64);
         let overhead = PROCESS_OVERHEAD + SHARD_OVERHEAD * shards + DATABASE_OVERHEAD + FILES_PER_LINK * peers;
@@ -73,7 +79,7 @@ impl FileBudget {
         if limit < required {
             return Err(FileLimitError { limit, required });
         }
-        // Beyond the least of all others each gets its part of what is left; clients get the rest.
+        // Each purpose gets its minimum plus a fraction of the spare descriptors. Clients get the rest.
         let spare = limit - required;
         let allocate =
             |(min, max): (u64, u64), divisor: u64| (limit / divisor).clamp(min, max).min(min + spare / divisor);
@@ -91,19 +97,20 @@ impl FileBudget {
         })
     }
 
-    /// Leaves so many more listeners their files, each with the connection that it is about to close.
+    /// Reserves descriptors for `count` additional listeners, up to half of the clients' share. Each listener also
+    /// needs one descriptor for a connection that it is about to close.
     #[must_use]
     pub fn with_listeners(self, count: usize) -> Self {
         Self { clients: self.clients - (2 * count).min(self.clients / 2), ..self }
     }
 
-    /// Leaves plugins what they can use, as far as a quarter of the clients' part allows.
+    /// Reserves `requested` descriptors for plugins, up to a quarter of the clients' share.
     #[must_use]
     pub fn with_plugins(self, requested: usize) -> Self {
         Self { clients: self.clients - requested.min(self.clients / 4), ..self }
     }
 
-    /// Gives calls to back ends what they can use, as far as a quarter of the clients' part allows.
+    /// Reserves `requested` descriptors for calls to backends, up to a quarter of the clients' share.
     #[must_use]
     pub fn with_hooks(self, requested: usize) -> Self {
         let hooks = requested.min(self.clients / 4);

@@ -1,4 +1,6 @@
-//! A whole node in one process: storage, shards, listeners and the HTTP API, started and stopped together.
+//! A complete server node: storage, shards, listeners, peer links, hooks and the HTTP API.
+//!
+//! [`Node::start`] assembles these parts from a [`NodeConfig`], and [`Node::shutdown`] stops them in order.
 
 mod advertise;
 mod bootstrap;
@@ -43,74 +45,99 @@ use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
 use wukong_util::access::AccessConfig;
 use wukong_util::limits::SLOTS;
 
-/// Beyond the core's own limit for a graceful stop: connections close, and what was written within it is synced.
+/// Time that a shutdown waits beyond the core's grace period, for connections to close and the last writes to sync.
 const SHUTDOWN_MARGIN: Duration = Duration::from_millis(2_500);
-/// How often a start looks whether all slots have leaders.
+/// Interval at which a starting node checks whether all slots have leaders.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Ending the threads and the last sync.
+/// Time limit for joining the threads and for the final sync.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What to start.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
+    /// The directory for all persistent data. It is created if it does not exist.
     pub data_dir: PathBuf,
+    /// The ID of this node. It must match the ID stored in an existing data directory.
     pub node_id: NodeId,
+    /// The number of shards, each with its own thread. It may change between restarts.
     pub shards: u8,
+    /// The webhooks and other calls to the backend.
     pub webhooks: wukong_hooks::webhook::Settings,
+    /// The listen address for TCP clients. Port 0 selects a free port.
     pub tcp: SocketAddr,
+    /// The listen address for WebSocket clients. Port 0 selects a free port.
     pub websocket: SocketAddr,
+    /// The listen address of the HTTP API. Port 0 selects a free port.
     pub http: SocketAddr,
+    /// Overrides for the addresses that `GET /route` returns.
     pub external: ExternalAddrs,
+    /// If `true`, clients must log in with a valid token.
     pub token_auth: bool,
-    /// Person channels ask the receiver's allow list.
+    /// If `true`, a sender in a person channel must be on the recipient's allow list.
     pub person_whitelist: bool,
-    /// Messages are indexed, and can be searched.
+    /// If `true`, messages are indexed for full-text search.
     pub search: bool,
+    /// The timing of retention passes and pruning.
     pub retention: RetentionOptions,
+    /// The uid that logs in with `manager_token`.
     pub manager_uid: String,
+    /// The secret that HTTP API requests must carry. `None` means that the API requires no authentication.
     pub manager_token: Option<String>,
-    /// `None`: there is no console.
+    /// The options of the web console. `None` disables it.
     pub console: Option<wukong_http::console::ConsoleOptions>,
+    /// Trusted proxies, and the allowed origins and host names.
     pub access: AccessConfig,
+    /// The TLS ports and certificate files.
     pub tls: wukong_net::tls::TlsConfig,
-    /// Of the whole node.
+    /// The per-IP connection limits for the whole node. They are divided among the shards.
     pub address_limits: AddressLimits,
+    /// The per-user rate limits for sending.
     pub user_limits: UserLimits,
-    /// Bytes waiting to be written to all clients.
+    /// The maximum total size of all client output buffers, in bytes.
     pub output_buffer_max: u64,
+    /// The plugin directory, socket, timeout and failure policies.
     pub plugins: PluginOptions,
-    /// None: there is no chat page.
+    /// The options of the chat page. `None` disables it.
     pub demo: Option<wukong_http::demo::DemoOptions>,
+    /// The settings of the timeline, the metrics history and tracing.
     pub monitor: wukong_http::monitor::MonitorSettings,
+    /// The settings of the HTTP API. The node takes the API's timeouts from `timeouts` instead.
     pub http_settings: Settings,
-    /// The production values, unless a test shortened them.
+    /// The timeouts. They have their production values unless a test shortened them.
     pub timeouts: Timeouts,
-    /// Where the flight recorder writes.
+    /// The directory for flight recordings. `None` disables recording.
     pub record_dir: Option<PathBuf>,
+    /// The options of the storage engine.
     pub storage: StorageOptions,
-    /// The cluster that the data directory must belong to; a new one is made for it.
+    /// The cluster that the data directory must belong to. A new directory is initialized with this ID. `None` accepts
+    /// any cluster.
     pub cluster: Option<ClusterId>,
-    /// Of the settings that must be equal at all nodes: those of a higher one replace the stored ones.
+    /// The revision of the settings that all nodes must share. Settings with a higher revision replace the stored ones.
     pub settings_revision: u64,
+    /// The cluster options. `None` means a standalone node.
     pub peers: Option<PeerOptions>,
 }
 
-/// The other nodes of the cluster.
+/// The options for finding and connecting to the other nodes of a cluster.
 #[derive(Clone)]
 pub struct PeerOptions {
+    /// The listen address of the peer port.
     pub listen: SocketAddr,
+    /// The shared secret with which nodes authenticate each other.
     pub secret: String,
-    /// Where the others reach this node (host:port), if the operator said so.
+    /// The `host:port` at which other nodes reach this node. `None` derives it from `listen` and the LAN address.
     pub addr: Option<String>,
+    /// The method by which the initial members are determined.
     pub plan: BootstrapPlan,
-    /// Addresses (host:port) of the listed nodes, without this one.
+    /// The ID and `host:port` of each node in the `--peer` list, without this node.
     pub nodes: Vec<(NodeId, String)>,
-    /// Where the founder is looked for without a list.
+    /// The addresses from `--join`, at which this node looks for the bootstrap node.
     pub join: Vec<String>,
 }
 
 impl PeerOptions {
-    /// Where the members beside `me` are dialled. The list wins over the charter, so that a node can move.
+    /// Returns the ID and address of each member except `local_node`. An address in the `--peer` list overrides the
+    /// stored one, so that a node can move.
     fn remote_members(&self, cluster_identity: &ClusterIdentity, local_node: NodeId) -> Vec<(NodeId, String)> {
         let listed = |m: &Member| self.nodes.iter().find(|(node, _)| *node == m.node).cloned();
         cluster_identity
@@ -123,63 +150,77 @@ impl PeerOptions {
 }
 
 impl fmt::Debug for PeerOptions {
-    /// Without the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeerOptions").field("listen", &self.listen).field("nodes", &self.nodes).finish_non_exhaustive()
     }
 }
 
-/// What `/route` tells clients, as far as the operator said.
+/// The configured addresses that `GET /route` returns to clients. Unless stated otherwise, a field that is `None` is
+/// derived from the listen addresses.
 #[derive(Clone, Debug, Default)]
 pub struct ExternalAddrs {
+    /// The IP address or host name at which clients reach this node.
     pub ip: Option<String>,
+    /// The `host:port` for TCP clients. Overrides `ip`.
     pub tcp_addr: Option<String>,
+    /// The URL for WebSocket clients. Overrides `ip`.
     pub ws_addr: Option<String>,
+    /// The URL for WebSocket clients over TLS. Overrides `ip`.
     pub wss_addr: Option<String>,
+    /// The `host:port` that `GET /route?intranet=1` returns. `None` returns an empty address.
     pub intranet_tcp_addr: Option<String>,
 }
 
-/// Where a node really listens.
+/// The addresses that a node is bound to, with the actual ports if port 0 was configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenAddrs {
+    /// The address for TCP clients.
     pub tcp: SocketAddr,
-    /// TCP with TLS, if there is such a port.
+    /// The address for TCP clients over TLS, if enabled.
     pub tls_tcp: Option<SocketAddr>,
-    /// The same for WebSocket.
+    /// The address for WebSocket clients over TLS, if enabled.
     pub wss: Option<SocketAddr>,
+    /// The address for WebSocket clients.
     pub websocket: SocketAddr,
+    /// The address of the HTTP API.
     pub http: SocketAddr,
-    /// The console, if there is one.
+    /// The address of the web console, if it is served.
     pub console: Option<SocketAddr>,
-    /// None: this node has no peers.
+    /// The address of the peer port. `None` for a standalone node.
     pub peers: Option<SocketAddr>,
-    /// The chat page, if there is one.
+    /// The address of the chat page, if it is served.
     pub demo: Option<SocketAddr>,
 }
 
-/// A running node.
+/// A running node. Call [`Node::shutdown`] to stop it.
 pub struct Node {
+    /// The addresses that the node is bound to.
     pub listen_addrs: ListenAddrs,
-    /// What `/route` tells clients.
+    /// The addresses that `GET /route` returns to clients.
     pub addresses: Addresses,
-    /// How many files each part may have open.
+    /// The number of file descriptors that each component may use.
     pub file_budget: FileBudget,
+    /// The cluster, node and store IDs from the data directory.
     pub identity: Identity,
+    /// The number of this start on the data directory, beginning at 1.
     pub incarnation: Incarnation,
     storage: Arc<Storage>,
     tls: wukong_net::tls::Tls,
     inboxes: Vec<Arc<Inbox>>,
+    /// The lifecycle state of each shard, indexed by shard ID.
     states: Vec<watch::Receiver<LifecycleState>>,
     shard_threads: Vec<JoinHandle<io::Result<()>>>,
     http_shutdown: watch::Sender<bool>,
     http_thread: JoinHandle<io::Result<()>>,
+    /// `None` for a standalone node.
     links: Option<Links>,
     plugins: Arc<Plugins>,
     hub: Arc<Hub>,
     hook_threads: wukong_hooks::HubThreads,
 }
 
-/// The thread of the links.
+/// The links to the other nodes, and the thread that runs them.
 struct Links {
     peers: Peers,
     cluster: Arc<Cluster>,
@@ -187,22 +228,23 @@ struct Links {
     thread: JoinHandle<io::Result<()>>,
 }
 
-/// Called when a shard can promise nothing more. It must end the process.
+/// The callback for a shard that halts after a fatal storage error. It must terminate the process.
 pub type OnHalt = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
 impl Node {
-    /// Waits only for other nodes, until the cluster is founded, and may be dropped meanwhile.
+    /// Starts a node. A cluster node waits here until the cluster is bootstrapped, and the future may be dropped during
+    /// that wait. Use [`Node::wait_until_ready`] to wait until the node serves requests.
     ///
     /// # Errors
-    /// Why the node cannot start, with what to do about it.
+    /// Returns a [`StartError`], whose message gives the cause and the remedy.
     pub async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Self, StartError> {
         start::start(config, on_halt).await
     }
 
-    /// Returns when every shard serves, and every slot has a leader.
+    /// Waits until every shard is ready and every slot has a leader.
     pub async fn wait_until_ready(&self) {
         for state in &self.states {
-            // A reactor that left has panicked, which ends the process.
+            // The channel closes only if the reactor panicked, which aborts the process.
             let _ = state.clone().wait_for(|s| s.ready).await;
         }
         while let Some(links) = &self.links
@@ -212,7 +254,8 @@ impl Node {
         }
     }
 
-    /// Returns if the node differs from the stored state of its cluster. It has to be stopped then.
+    /// Waits until the node's configuration conflicts with the stored cluster state, and returns the conflict. The
+    /// caller must then shut the node down. Never completes if there is no conflict.
     pub async fn wait_for_cluster_mismatch(&self) -> ClusterJoinError {
         let mut state = for_cluster_slot(&self.states).clone();
         while let Some(links) = &self.links
@@ -225,16 +268,16 @@ impl Node {
         std::future::pending().await
     }
 
-    /// The links to the other nodes.
+    /// Returns the status of the link to each other node. The list is empty for a standalone node.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerStatus> {
         self.links.as_ref().map_or_else(Vec::new, |links| links.peers.status())
     }
 
-    /// Finishes what is owed, closes all connections and the store.
+    /// Shuts down gracefully: finishes pending work, then closes all connections and the storage.
     ///
     /// # Errors
-    /// The store failed: what was not acknowledged may be lost.
+    /// Fails if the storage failed. Unacknowledged writes may then be lost.
     pub async fn shutdown(self) -> Result<ShutdownOutcome, StoreFault> {
         self.http_shutdown.send_replace(true);
         if let Some(links) = &self.links {
@@ -244,7 +287,7 @@ impl Node {
             inbox.push_control(Control::Shutdown);
         }
         let all_stopped = async {
-            // One that had stopped may have got something to do from another one.
+            // A stopped shard can receive new work from another shard, so repeat until all are stopped at once.
             while !self.states.iter().all(|state| state.borrow().stopped) {
                 for state in &self.states {
                     if state.clone().wait_for(|s| s.stopped).await.is_err() {
@@ -254,12 +297,12 @@ impl Node {
             }
         };
         let in_time = tokio::time::timeout(limits::SHUTDOWN_GRACE + SHUTDOWN_MARGIN, all_stopped).await.is_ok();
-        // After the shards, so that no message gets past a plugin because that has gone first.
+        // Stop plugins after the shards, so that no message bypasses a plugin that has already exited.
         self.plugins.stop().await;
         for inbox in &self.inboxes {
             inbox.push_control(Control::Exit);
         }
-        // On a thread of its own: a disk that hangs must not keep the process from ending.
+        // Close on a separate thread, so that a stalled disk cannot prevent the process from exiting.
         let (done, closed) = oneshot::channel();
         std::thread::spawn(move || {
             let _ = done.send(self.close());
@@ -272,6 +315,7 @@ impl Node {
         }
     }
 
+    /// Joins all threads and closes the storage. Blocks until that is done.
     fn close(self) -> Result<(), StoreFault> {
         for thread in self.shard_threads {
             join_thread("shard", thread);
@@ -281,27 +325,28 @@ impl Node {
         for (name, thread) in self.hook_threads {
             join_thread(name, thread);
         }
-        // Last: shards that stop finish what they owe to other nodes.
+        // Stop the links last, because stopping shards still send pending messages to other nodes.
         if let Some(links) = self.links {
             links.shutdown.send_replace(true);
             join_thread("peer", links.thread);
         }
-        // Nobody else holds it now: the HTTP thread, which had it for its metrics, has ended.
+        // This is the last reference now: the HTTP thread, which held one for its metrics, has exited.
         Arc::try_unwrap(self.storage).map_or(Ok(()), Storage::close)
     }
 }
 
-/// How a stop ended. What was acknowledged is on disk in every case.
+/// The result of a shutdown. In every case, all acknowledged data is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownOutcome {
+    /// All accepted work finished and the storage was closed.
     Clean,
-    /// Some work was not finished in time; its senders do not know whether it was done.
+    /// Some work did not finish in time. Its senders do not know whether it succeeded.
     Incomplete,
-    /// The disk did not answer.
+    /// The storage did not close in time, because the disk did not respond.
     DiskTimeout,
 }
 
-/// What belongs to the shard of the cluster's slot.
+/// Returns the element of `by_shard` for the shard that owns the cluster slot.
 fn for_cluster_slot<T>(by_shard: &[T]) -> &T {
     &by_shard[usize::from(shard_of(SlotId(SLOTS), by_shard.len() as u8).0)]
 }
@@ -309,7 +354,7 @@ fn for_cluster_slot<T>(by_shard: &[T]) -> &T {
 fn join_thread(name: &str, thread: JoinHandle<io::Result<()>>) {
     match thread.join() {
         Ok(Ok(())) => {}
-        Ok(Err(e)) => tracing::error!("the {name} thread failed: {e}"),
-        Err(_) => tracing::error!("the {name} thread panicked"),
+        Ok(Err(error)) => tracing::error!(thread = name, %error, "thread failed"),
+        Err(_) => tracing::error!(thread = name, "thread panicked"),
     }
 }

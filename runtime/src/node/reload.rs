@@ -1,4 +1,4 @@
-//! What of a node can change while it runs.
+//! Applies configuration changes to a running node. Only certificates and limits can change at run time.
 
 use super::{Node, NodeConfig};
 use std::sync::Arc;
@@ -6,15 +6,15 @@ use wukong_api::config::ShardLimits;
 use wukong_net::inbox::{Control, Inbox};
 use wukong_net::tls::Tls;
 
-/// A hand on these parts, for any thread.
+/// A handle through which any thread can update the certificates and limits of a running node.
 pub struct ReloadHandle {
-    /// The certificates.
+    /// The node's TLS state. Call its `reload` method to read the certificate files again.
     pub tls: Tls,
     inboxes: Vec<Arc<Inbox>>,
 }
 
 impl ReloadHandle {
-    /// Takes the limits of this configuration, and nothing else of it.
+    /// Sends the limits of `config` to all shards. Ignores all other settings.
     pub fn set_limits(&self, config: &NodeConfig) {
         let limits = config.limits_per_shard(self.inboxes.len() as u8);
         self.inboxes.iter().for_each(|inbox| inbox.push_control(Control::Limits(limits)));
@@ -22,7 +22,7 @@ impl ReloadHandle {
 }
 
 impl Node {
-    /// See [`ReloadHandle`].
+    /// Returns a handle for updating this node's certificates and limits.
     #[must_use]
     pub fn reload_handle(&self) -> ReloadHandle {
         ReloadHandle { tls: self.tls.clone(), inboxes: self.inboxes.clone() }
@@ -30,7 +30,7 @@ impl Node {
 }
 
 impl NodeConfig {
-    /// The part of one among so many shards.
+    /// Returns the limits for each of `shards` shards. Node-wide limits are divided evenly.
     pub(super) fn limits_per_shard(&self, shards: u8) -> ShardLimits {
         ShardLimits {
             address: self.address_limits.per_shard(shards),

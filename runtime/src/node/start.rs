@@ -1,4 +1,7 @@
-//! Starting a node, in the order that makes failures cheap: the directory's lock, the ports, the cluster, the database, the shards.
+//! The startup sequence of a node.
+//!
+//! The steps are ordered so that a failure occurs as early as possible: lock the data directory, bind the ports,
+//! bootstrap the cluster, open the database, and start the shards.
 
 use super::bootstrap::{self, BootstrapResult};
 use super::chat_page;
@@ -54,22 +57,45 @@ use wukong_util::access::{CrossOriginPolicy, Host, Origins, TrustedProxies};
 use wukong_util::clock::Clock;
 use wukong_util::limits::SLOTS;
 
-/// Why a node does not start. `Display` gives the cause and the remedy.
+/// The reason why a node failed to start. The `Display` text gives the cause and the remedy.
 #[derive(Debug)]
 pub enum StartError {
+    /// The open file limit is too low.
     Files(FileLimitError),
+    /// The clients for webhooks and other backend calls could not be set up.
     Webhooks(String),
+    /// A certificate, key or CA file could not be loaded.
     Tls(String),
+    /// The data directory or the database could not be opened.
     Storage(OpenError),
+    /// The node could not bootstrap or join its cluster.
     Cluster(String),
-    Listen { purpose: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
+    /// A listen address could not be bound.
+    Listen {
+        /// The use of the port, such as "the HTTP API".
+        purpose: &'static str,
+        /// The flag that sets the address, such as `--http-addr`.
+        option: &'static str,
+        /// The configured address.
+        addr: SocketAddr,
+        /// The error from the operating system.
+        error: io::Error,
+    },
+    /// A shard's state machine rejected its configuration.
     Boot(BootError),
+    /// The plugin host could not be set up.
     Plugins(String),
+    /// A data directory that was restored from a backup cannot be used.
     Restore(String),
+    /// Monitoring could not be set up.
     Monitor(String),
+    /// The web console could not load its state.
     Console(String),
+    /// The flight recording could not be created.
     Recorder(io::Error),
+    /// A thread or its runtime could not be started.
     Threads(io::Error),
+    /// The operating system's random number generator failed.
     Entropy(getrandom::Error),
 }
 
@@ -84,15 +110,16 @@ impl fmt::Display for StartError {
                 match error.kind() {
                     io::ErrorKind::AddrInUse => write!(
                         f,
-                        "Another program listens there (ss -ltnp shows which): stop it, or choose another address with {option}."
+                        "Another program uses this port (see `ss -ltnp`). Stop it, or choose another address with \
+                         {option}."
                     ),
                     io::ErrorKind::PermissionDenied => {
-                        write!(f, "Ports below 1024 need a privilege: choose a higher one with {option}.")
+                        write!(f, "Ports below 1024 require privileges. Choose a higher port with {option}.")
                     }
                     io::ErrorKind::AddrNotAvailable => {
                         write!(
                             f,
-                            "This machine has no such address: choose another with {option}, for instance 0.0.0.0 for all."
+                            "This host has no such address. Choose another with {option}; 0.0.0.0 means all interfaces."
                         )
                     }
                     _ => write!(f, "Choose another address with {option}."),
@@ -104,12 +131,12 @@ impl fmt::Display for StartError {
             Self::Boot(e) => write!(f, "{e}."),
             Self::Recorder(e) => write!(
                 f,
-                "cannot write the flight recording: {e}. Give --record a folder that this user may write, or leave it out."
+                "failed to write the flight recording: {e}. Set --record to a writable directory, or omit it."
             ),
             Self::Threads(e) => {
-                write!(f, "cannot start a thread: {e}. Raise the limit of threads of this user (ulimit -u).")
+                write!(f, "failed to start a thread: {e}. Raise this user's thread limit (`ulimit -u`).")
             }
-            Self::Entropy(e) => write!(f, "the operating system gives no random numbers: {e}."),
+            Self::Entropy(e) => write!(f, "failed to get random numbers from the operating system: {e}."),
         }
     }
 }
@@ -128,7 +155,7 @@ impl From<ClusterJoinError> for StartError {
     }
 }
 
-/// What each shard gets, beside its machine.
+/// The resources that a shard thread needs in addition to its state machine.
 struct ShardResources {
     shard: ShardId,
     store: ShardStore,
@@ -148,10 +175,12 @@ struct ShardResources {
     on_halt: OnHalt,
 }
 
-/// Steady time goes on above the ids that the process before had reserved. If they still lay in the future, messages of this node would
-/// count as newer than later ones of other nodes, and conversations would be in the wrong order.
+/// Waits until the wall clock has passed the message IDs that the previous process reserved.
+///
+/// The ID clock resumes above the reserved range. If that range were still in the future, messages from this node would
+/// sort after later messages from other nodes, and conversations would be in the wrong order.
 async fn wait_until_reserved_ids_pass(dir: &DataDir) {
-    // A block, and the half of the one before that is left when it is reserved.
+    // The reservation extends at most 1.5 blocks ahead: a new block is reserved when half of the previous one is left.
     let reserved_span = Duration::from_millis(limits::ID_BLOCK_MS * 3 / 2);
     tokio::time::sleep(
         dir.time_since_last_write().map_or(Duration::ZERO, |elapsed| reserved_span.saturating_sub(elapsed)),
@@ -159,6 +188,7 @@ async fn wait_until_reserved_ids_pass(dir: &DataDir) {
     .await;
 }
 
+/// Runs the startup sequence for [`Node::start`].
 pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
     let peer_count =
         config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::BOOTSTRAP_NODES_MAX) - 1);
@@ -191,7 +221,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let file_budget =
         FileBudget { api: file_budget.api - chat_page.as_ref().map_or(0, |page| page.connections_max), ..file_budget };
     let peer_socket = match &config.peers {
-        Some(peers) => Some(listen("the other nodes", "--peer-listen", peers.listen, 1)?),
+        Some(peers) => Some(listen("peer connections", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
     let console_port = ConsolePort::open(&config, &tls)?;
@@ -256,7 +286,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let (state_senders, states): (Vec<_>, Vec<_>) =
         (0..shard_count).map(|_| watch::channel(LifecycleState::default())).unzip();
     let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
-    // Before the shards: what they find after a crash is owed to those whom they know when they begin.
+    // Register all receivers before the shards start. Crash recovery creates hook tasks only for the receivers that a
+    // shard knows at its start.
     let (hub, hook_threads) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
@@ -426,7 +457,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     })
 }
 
-/// Opens the links to the members of the charter.
+/// Starts the thread that maintains links to the other members of the cluster.
 fn start_links(
     local: LocalProcess,
     options: &PeerOptions,
@@ -474,6 +505,7 @@ fn random_seed() -> Result<[u8; 32], StartError> {
     Ok(bytes)
 }
 
+/// Starts the reactor thread of one shard.
 fn spawn_shard<M: StateMachine>(resources: ShardResources, state_machine: M) -> io::Result<JoinHandle<io::Result<()>>> {
     thread::spawn(format!("shard-{}", resources.shard), state_machine, move || {
         Ok(ReactorParts {
@@ -509,6 +541,8 @@ fn hook_context(hub: Arc<Hub>, config: &NodeConfig) -> http::HookContext {
     }
 }
 
+/// Starts the HTTP thread, which serves the HTTP API, the console and node RPCs, and runs the monitor. The API and the
+/// console share the `connections` limit.
 fn serve_http(
     listener: std::net::TcpListener,
     tls: Option<Arc<Credentials>>,
@@ -543,7 +577,8 @@ fn serve_http(
     })
 }
 
-/// Who may use the HTTP API while there is no manager token. What clients are told to call is a name of this server.
+/// Returns the origins and host names that may use the HTTP API if no manager token is set. The configured external
+/// addresses count as host names of this server.
 fn cross_origin_policy(config: &NodeConfig) -> CrossOriginPolicy {
     let ExternalAddrs { ip, tcp_addr, ws_addr, wss_addr, intranet_tcp_addr } = &config.external;
     let advertised = [ip, tcp_addr, ws_addr, wss_addr, intranet_tcp_addr].into_iter().flatten();

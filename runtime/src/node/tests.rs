@@ -1,4 +1,4 @@
-//! A whole node with a real disk: clients talk, the node stops, its flight recording runs again.
+//! Tests of a complete in-process node with a real disk: messaging, shutdown, restart, clustering and replay.
 
 mod check_data;
 
@@ -96,7 +96,8 @@ fn start(config: NodeConfig) -> Node {
     node
 }
 
-/// Everybody writes `count` messages to the next one and waits for the acks and for what the one before wrote.
+/// Connects `users` users in a ring. Each sends `count` messages to the next user, then waits for its acks and for the
+/// messages from the previous user.
 fn exchange_messages(addrs: ListenAddrs, users: usize, count: usize) {
     let name = |n: usize| format!("person-{}", n % users);
     let mut clients: Vec<Connection> =
@@ -155,9 +156,10 @@ fn recorded_two_shard_run_stops_cleanly_and_replays() {
         _ => {}
     });
     let summary = summary.unwrap_or_else(|error| panic!("{error}"));
-    // How many inputs carry this depends on timing. A SEND has a key of 32 bytes and a payload of 24, at least.
+    // The number of inputs depends on timing, so count bytes. Each SEND has a 32-byte key and at least 24 bytes of
+    // payload.
     assert_eq!(opened, 6, "{summary:?}");
-    assert!(received > 6 * 20 * (32 + 24) && shard_msgs > 0, "{summary:?}, {received} bytes, {shard_msgs} mails");
+    assert!(received > 6 * 20 * (32 + 24) && shard_msgs > 0, "{summary:?}, {received} bytes, {shard_msgs} msgs");
 }
 
 #[test]
@@ -168,7 +170,7 @@ fn messages_survive_restart_with_different_shard_count() {
         let addrs = node.listen_addrs;
         let before = latest_message(addrs, "person-0", "person-1");
         assert_eq!(before["messages"].as_array().map(Vec::len), Some(usize::from(round > 0)), "{before}");
-        // The client_msg_no of the first round come again: recognised, not stored twice.
+        // Each round also resends the first round's `client_msg_no`, which must be deduplicated.
         send_new_and_duplicate(addrs, round);
         let after = latest_message(addrs, "person-0", "person-1");
         assert_eq!(after["messages"][0]["message_seq"], json!(round + 1));
@@ -191,7 +193,7 @@ fn send_new_and_duplicate(addrs: ListenAddrs, round: usize) {
     }
 }
 
-/// An address that was free a moment ago, at a host of its own: whoever asks 127.0.0.1 for any port does not take it.
+/// Returns a free address on `127.0.0.{host}`. Other tests bind random ports on 127.0.0.1, so they cannot take it.
 fn free_addr(host: u8) -> SocketAddr {
     std::net::TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), 0)).and_then(|l| l.local_addr()).unwrap()
 }
@@ -230,7 +232,7 @@ fn nodes_link_and_changed_cluster_id_is_rejected() {
     assert_eq!(block_on(one.shutdown()), Ok(ShutdownOutcome::Clean));
     assert_eq!(block_on(two.shutdown()), Ok(ShutdownOutcome::Clean));
     match block_on(Node::start(peer_config(0, 8), Arc::new(|_, _| {}))) {
-        Ok(_) => panic!("a data directory changed its cluster"),
+        Ok(_) => panic!("the node started with a different cluster ID"),
         Err(e) => assert!(e.to_string().contains("belongs to cluster 00000000000000000000000000000007"), "{e}"),
     }
 }
@@ -240,7 +242,7 @@ fn second_node_on_same_data_dir_or_port_fails_to_start() {
     let dir = TempDir::new("twice");
     let node = start(NodeConfig { record_dir: None, ..config(&dir.0, 1) });
     let start_error = |config: NodeConfig| match block_on(Node::start(config, Arc::new(|_, _| {}))) {
-        Ok(_) => panic!("started"),
+        Ok(_) => panic!("the second node started"),
         Err(e) => e.to_string(),
     };
     let same_data = start_error(NodeConfig { record_dir: None, ..config(&dir.0, 1) });

@@ -8,17 +8,17 @@ use wukong_api::config::ShardTimeouts;
 pub struct Timeouts {
     /// The timeouts of the state machines.
     pub shard: ShardTimeouts,
-    /// The time that a client has for its PROXY, TLS and WebSocket handshakes.
+    /// The time limit for a client's PROXY, TLS and WebSocket handshakes.
     pub handshake: Duration,
     /// The time without a failed call after which the log reports a hook receiver as recovered.
     pub hook_recovery: Duration,
-    /// The time that a client of the HTTP API has for the head of a request.
+    /// The time limit for an HTTP API client to send the request headers.
     pub http_head: Duration,
     /// The time that `POST /message/send` waits for the shard's response before it reports an unknown outcome.
     pub http_send: Duration,
-    /// The time that a connection to the peer port has to authenticate.
+    /// The time limit for a connection on the peer port to authenticate.
     pub peer_auth: Duration,
-    /// The time that a plugin has to exit after `/stop`.
+    /// The time limit for a plugin to exit after `/stop`.
     pub plugin_stop: Duration,
     /// The interval at which the node checks its certificate files for changes.
     pub tls_reload: Duration,
@@ -40,6 +40,7 @@ impl Default for Timeouts {
 }
 
 impl Timeouts {
+    /// Returns each timeout with its name for `--test-timeout`.
     fn by_name(&mut self) -> [(&'static str, &mut Duration); 12] {
         [
             ("refused-close", &mut self.shard.refused_close),

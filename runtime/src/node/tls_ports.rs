@@ -1,4 +1,4 @@
-//! The ports at which clients speak TLS.
+//! Binds the TLS ports for TCP and WebSocket clients.
 
 use super::StartError;
 use std::net::{SocketAddr, TcpListener};
@@ -6,13 +6,16 @@ use wukong_api::Transport;
 use wukong_net::reactor::listen::{Port, bind};
 use wukong_net::tls::{Tls, TlsConfig};
 
+/// The bound TLS client ports. An address is `None` if that port is not configured.
 pub(super) struct TlsPorts {
     pub wss: Option<SocketAddr>,
     pub tcp: Option<SocketAddr>,
+    /// The listeners of each shard, indexed by shard ID.
     pub by_shard: Vec<Vec<Port<TcpListener>>>,
 }
 
 impl TlsPorts {
+    /// Binds one listener per shard for each configured TLS port.
     pub fn bind(settings: &TlsConfig, tls: &Tls, shards: usize) -> Result<Self, StartError> {
         let mut by_shard: Vec<Vec<_>> = (0..shards).map(|_| Vec::new()).collect();
         let mut listen = |purpose, option, transport, addr: Option<SocketAddr>| -> Result<_, StartError> {

@@ -1,12 +1,12 @@
-//! The flight recorder: writes what enters each shard, so that `sim replay FILE` can run it again.
+//! The flight recorder: writes every input of each shard to a file, so that `sim replay FILE` can reproduce the run.
 //!
-//! `--record DIR` makes a folder `DIR/run-<incarnation>` for each start, with one `flight-<shard>.rec` per shard (format:
-//! `wukong_core::flight`) and `recorder.key`, the 32 bytes (in hex) that the secrets of these files are sealed with: a
-//! recording without its key does not give the server's session keys away, but cannot be replayed either. What clients
-//! and back ends sent is in clear, so all files have mode 0600.
+//! With `--record DIR`, each start creates `DIR/run-<incarnation>`. It contains one `flight-<shard>.rec` per shard (see
+//! `wukong_core::flight` for the format) and `recorder.key`, the 32-byte key (in hex) that encrypts the secrets in
+//! these files. Without the key, a recording does not reveal the server's session keys, but it cannot be replayed
+//! either. Data from clients and backends is not encrypted, so all files have mode 0600.
 //!
-//! An input is written before the shard sees it: should the shard panic on it, it is in the file. When writing fails
-//! the recording ends, not the server.
+//! Each input is written before the shard handles it, so an input that causes a panic is in the file. A write error
+//! ends the recording but does not stop the server.
 
 #[cfg(test)]
 mod tests;
@@ -26,19 +26,20 @@ use wukong_api::timeline::TimelineSnapshot;
 use wukong_api::{Input, Output};
 use wukong_core::flight::{Encoder, Header, OutputHash, RecorderKey};
 
+/// The name of the file, next to the recordings, that holds their key in hex.
 pub const KEY_FILE: &str = "recorder.key";
 
-/// The recordings of one start.
+/// The directory and key for the recordings of one server start.
 pub struct Recorder {
     folder: PathBuf,
     key: RecorderKey,
 }
 
 impl Recorder {
-    /// Makes the folder of this start, and its key.
+    /// Creates the directory `run-<incarnation>` under `parent` and writes a new random key into it.
     ///
     /// # Errors
-    /// The folder cannot be written.
+    /// Fails if the directory or key file cannot be created, or if the key file already exists.
     pub fn create(parent: &Path, incarnation: Incarnation) -> io::Result<Self> {
         let folder = parent.join(format!("run-{incarnation}"));
         DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
@@ -49,15 +50,16 @@ impl Recorder {
         Ok(Self { folder, key: RecorderKey(key) })
     }
 
+    /// Returns the `run-<incarnation>` directory.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Begins the recording of one shard.
+    /// Creates the recording file for one shard and writes `header` to it.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file already exists or cannot be written.
     pub fn start_recording(&self, header: &Header) -> io::Result<RecordingWriter> {
         let path = self.folder.join(format!("flight-{}.rec", header.config.shard));
         let mut buffer = Vec::new();
@@ -69,16 +71,16 @@ impl Recorder {
     }
 }
 
-/// A recording is never written over: what stands there was made by another start.
+/// Creates a file with mode 0600. Fails if it exists, so that the recording of another start is never overwritten.
 fn create_new_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     file.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
 }
 
-/// The file of one shard.
+/// The writer of one shard's recording file.
 pub struct RecordingWriter {
     path: PathBuf,
-    /// None after a write failed.
+    /// `None` after a write failed, which ends the recording.
     file: Option<File>,
     encoder: Encoder,
     buffer: Vec<u8>,
@@ -87,28 +89,30 @@ pub struct RecordingWriter {
 impl RecordingWriter {
     fn flush(&mut self) {
         if let Some(file) = &mut self.file
-            && let Err(e) = file.write_all(&self.buffer)
+            && let Err(error) = file.write_all(&self.buffer)
         {
-            tracing::error!("the flight recording {} ends here: {e}", self.path.display());
+            tracing::error!(path = %self.path.display(), %error, "failed to write flight recording; recording stopped");
             self.file = None;
         }
         self.buffer.clear();
     }
 }
 
-/// A machine whose inputs and outputs are recorded.
+/// A wrapper that records the inputs of a state machine and a hash of its outputs.
 pub struct RecordingStateMachine<M> {
     inner: M,
     writer: RecordingWriter,
+    /// The hash of the outputs since the last drain record.
     hash: OutputHash,
-    /// Inputs or outputs since the last end of a drain.
+    /// `true` if there were inputs or outputs since the last drain record, which marks that all outputs were polled.
     drain_pending: bool,
 }
 
 impl<M: StateMachine> RecordingStateMachine<M> {
+    /// Wraps `inner`, which must not have handled any input yet.
     #[must_use]
     pub fn new(inner: M, writer: RecordingWriter) -> Self {
-        // What the machine wants at its start comes with the first drain.
+        // The state machine has initial outputs, so the first drain is recorded even without an input.
         Self { inner, writer, hash: OutputHash::default(), drain_pending: true }
     }
 }

@@ -1,4 +1,4 @@
-//! What the recorder writes can be run again.
+//! Tests that a recording is private and can be replayed.
 
 use super::{KEY_FILE, Recorder, RecordingStateMachine};
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ fn startup_recording_is_private_and_replays_with_its_key() {
     let Header { config, boot, seed, started_at } = header.clone();
     let shard = Shard::new(config, boot, seed, started_at).unwrap();
     let mut state_machine = RecordingStateMachine::new(shard, recorder.start_recording(&header).unwrap());
-    // The same start again must not write over it.
+    // A second recorder for the same incarnation must not overwrite the files.
     assert!(Recorder::create(&parent, Incarnation(4)).is_err());
 
     let (mut now, mut inputs) = (started_at, VecDeque::new());

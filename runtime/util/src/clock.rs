@@ -1,20 +1,22 @@
-//! The two clocks of the core, read in one place.
+//! Reads the monotonic clock and the wall clock for the core, which cannot read clocks itself.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 use wukong_api::time::{Instant, Now, WallTime};
 
-/// Monotonic time since this value was made, and calendar time. All shards of a node share one.
+/// A source of monotonic time and wall time. All shards of a node share one clock, so their instants are comparable.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Tick,
 }
 
 impl Clock {
+    /// Creates a clock whose monotonic time starts at zero now.
     #[must_use]
     pub fn start() -> Self {
         Self { start: Tick::read() }
     }
 
+    /// Returns the current monotonic time and wall time.
     #[inline]
     #[must_use]
     pub fn now(&self) -> Now {
@@ -22,7 +24,7 @@ impl Clock {
     }
 }
 
-/// Milliseconds since 1970.
+/// Returns the wall time in milliseconds since the Unix epoch, or 0 if the system clock is set before it.
 #[inline]
 #[must_use]
 pub fn wall_ms() -> u64 {
@@ -30,7 +32,8 @@ pub fn wall_ms() -> u64 {
     u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `CLOCK_BOOTTIME`: unlike the monotonic clock it runs on while the machine sleeps, so that deadlines pass then too.
+/// A reading of `CLOCK_BOOTTIME`, in nanoseconds. Unlike `CLOCK_MONOTONIC`, it keeps running while the host is
+/// suspended, so deadlines also expire during a suspend.
 #[cfg(all(target_os = "linux", not(madsim)))]
 #[derive(Clone, Copy, Debug)]
 struct Tick(u64);
@@ -50,6 +53,7 @@ impl Tick {
     }
 }
 
+/// A reading of the standard monotonic clock, used under madsim and on systems other than Linux.
 #[cfg(not(all(target_os = "linux", not(madsim))))]
 #[derive(Clone, Copy, Debug)]
 struct Tick(std::time::Instant);

@@ -1,22 +1,24 @@
-//! Random input for tests of what reads from the network: from a seed, for a set number of rounds, or as long as `make fuzz` says.
+//! A small seeded fuzzer for unit tests of code that parses network input.
 //!
-//! `fuzz/` must not know the runtime crates, so what it cannot reach is tried here.
+//! A test runs a fixed number of rounds, or for the duration that `make fuzz` sets. The `fuzz/` crate must not depend
+//! on the runtime crates, so their parsers are fuzzed with this module instead.
 
 use std::time::{Duration, Instant};
 
-/// Rounds of one test when nobody says how long.
+/// Number of rounds per test if no duration is set.
 const DEFAULT_ROUNDS: u64 = 2_000;
-/// Seconds that a test goes on, and the first seed.
+/// Environment variable that sets how many seconds each test runs.
 const SECONDS_ENV: &str = "WUKONG_FUZZ_SECONDS";
+/// Environment variable that sets the seed of the first round.
 const SEED_ENV: &str = "WUKONG_FUZZ_SEED";
 
-/// Random choices of one round.
+/// The random number generator of one round. It prints its seed if the round panics.
 pub struct FuzzRng {
     seed: u64,
     state: u64,
 }
 
-/// Runs the rounds of a test; a round that fails says its seed.
+/// Calls `run_round` repeatedly with consecutive seeds, then prints the number of rounds under `name`.
 pub fn run_rounds(name: &str, mut run_round: impl FnMut(&mut FuzzRng)) {
     let env_number = |name| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let (first, seconds) = (env_number(SEED_ENV).unwrap_or(1), env_number(SECONDS_ENV));
@@ -33,7 +35,7 @@ pub fn run_rounds(name: &str, mut run_round: impl FnMut(&mut FuzzRng)) {
 }
 
 impl FuzzRng {
-    /// SplitMix64.
+    /// Returns the next number of the SplitMix64 sequence.
     pub fn u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let z = (self.state ^ (self.state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -41,25 +43,28 @@ impl FuzzRng {
         z ^ (z >> 31)
     }
 
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
         (self.u64() % n.max(1) as u64) as usize
     }
 
-    /// Once in so many times.
+    /// Returns `true` with a probability of 1 in `n`.
     pub fn one_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }
 
+    /// Returns a random element of `choices`, which must not be empty.
     pub fn one_of<'a, T: ?Sized>(&mut self, choices: &[&'a T]) -> &'a T {
         choices[self.below(choices.len())]
     }
 
-    /// Below `max` bytes.
+    /// Returns fewer than `max` random bytes.
     pub fn bytes(&mut self, max: usize) -> Vec<u8> {
         (0..self.below(max)).map(|_| self.u64() as u8).collect()
     }
 
-    /// Some bytes become others, go, or are there twice.
+    /// Applies a few random mutations to `bytes`: replacing a byte, flipping a bit, deleting a range or inserting
+    /// bytes.
     pub fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
             let (at, to) = (self.below(bytes.len()), self.below(bytes.len() + 1));
@@ -72,9 +77,9 @@ impl FuzzRng {
         }
     }
 
-    /// The bytes in pieces.
+    /// Splits `bytes` into consecutive chunks of random length.
     pub fn split_randomly<'a>(&mut self, mut bytes: &'a [u8]) -> Vec<&'a [u8]> {
-        // Single bytes of what is long take too long.
+        // Very small chunks would make the test too slow for long inputs.
         let longest = if bytes.len() < 2_000 { [1, 4, 64, 4_096][self.below(4)] } else { [64, 4_096][self.below(2)] };
         let mut pieces = Vec::new();
         while !bytes.is_empty() {
@@ -89,7 +94,7 @@ impl FuzzRng {
 impl Drop for FuzzRng {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("repeat it alone: {SEED_ENV}={}", self.seed);
+            eprintln!("to reproduce this failure, set {SEED_ENV}={}", self.seed);
         }
     }
 }

@@ -1,15 +1,15 @@
-//! What was told in the log lately, so that a fault that is met again and again is one line a minute.
+//! Rate limiting for log messages, so that a recurring error is logged only once per minute.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-/// The same is told again after this.
+/// Minimum interval between two log messages with the same key.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Different things that are remembered; beyond them nothing new is told before one is older than a minute.
+/// Maximum number of tracked keys. At the limit, messages with new keys are suppressed until an entry expires.
 const KEYS_MAX: usize = 1_024;
 
-/// See the module.
+/// Limits log messages to one per key and minute. It stores the time at which each key was last logged.
 #[derive(Debug)]
 pub struct LogLimiter<K>(HashMap<K, Instant>);
 
@@ -20,7 +20,7 @@ impl<K> Default for LogLimiter<K> {
 }
 
 impl<K: Hash + Eq> LogLimiter<K> {
-    /// Whether to tell it now.
+    /// Returns `true` if a message with `key` should be logged now, and if so records the time.
     pub fn should_log(&mut self, key: K, now: Instant) -> bool {
         let is_expired = |at: Instant| now.saturating_duration_since(at) >= LOG_INTERVAL;
         if let Some(at) = self.0.get_mut(&key) {
@@ -55,7 +55,7 @@ mod tests {
         );
         let logged = (1..10_000).filter(|n| limiter.should_log(*n, start + LOG_INTERVAL)).count();
         assert_eq!(logged, KEYS_MAX - 1);
-        assert!(limiter.should_log(20_000, start + 2 * LOG_INTERVAL), "room again");
+        assert!(limiter.should_log(20_000, start + 2 * LOG_INTERVAL), "expired keys must be evicted for a new key");
         assert_eq!(limiter.0.len(), 1);
     }
 }

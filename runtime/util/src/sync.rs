@@ -2,7 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks, and goes on when another thread panicked: a panic in a shard ends the process anyway.
+/// Locks `mutex` even if it is poisoned. Poisoning can be ignored because a panic in a shard terminates the process
+/// anyway.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

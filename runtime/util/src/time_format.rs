@@ -1,8 +1,8 @@
-//! Times and durations in the texts that operators read.
+//! Formatting of timestamps and durations for output that operators read.
 
 use std::time::Duration;
 
-/// A wall time in ms as RFC 3339, in UTC.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC, such as `2023-11-14T22:13:20.000Z`.
 #[must_use]
 pub fn rfc3339(ms: u64) -> String {
     let (seconds, ms) = (ms / 1_000, ms % 1_000);
@@ -12,7 +12,9 @@ pub fn rfc3339(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// Year, month and day, so many days after 1970-01-01. Counted from March on, the leap day ends the year.
+/// Converts days since 1970-01-01 to `(year, month, day)`.
+///
+/// The algorithm starts each year in March, so that the leap day is the last day of the year.
 fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);
@@ -24,7 +26,7 @@ fn civil_from_days(days: u64) -> (u64, u64, u64) {
     (era * 400 + year + u64::from(month <= 2), month, day)
 }
 
-/// Like `1d2h3m4s`, from the largest unit that is not 0.
+/// Formats a duration in whole seconds, such as `1d2h3m4s`, starting with the largest nonzero unit.
 #[must_use]
 pub fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();

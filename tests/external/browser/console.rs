@@ -47,7 +47,7 @@ impl Fixture {
     fn run(&self, script: &str, nodes: &[Server]) {
         browser::run(
             script,
-            &json!({"nodes": nodes.iter().map(Server::ready_info).collect::<Value>(), "backEnd": self.backend_port.number()}),
+            &json!({"nodes": nodes.iter().map(Server::ready_info).collect::<Value>(), "backendPort": self.backend_port.number()}),
         );
     }
 }
@@ -63,7 +63,7 @@ fn every_page_shows_cluster_activity() {
 #[ignore = "needs Node.js and Chromium, and Python 3"]
 fn read_only_user_works_with_keyboard_chinese_and_dark_mobile_view() {
     let fixture = Fixture::new();
-    fixture.run("console-reader.mjs", &[Server::start(fixture.options().arg("--auth-user=rita:her password:[*:r]"))]);
+    fixture.run("console-read-only.mjs", &[Server::start(fixture.options().arg("--auth-user=rita:her password:[*:r]"))]);
 }
 
 /// `CHANNELS=100000` and `--nocapture` make it the measurement of docs/operations/console.md.

@@ -1,13 +1,13 @@
-// What an app asks of its own back end. This page has none, so it calls the server's HTTP API itself.
+// The calls that a real app makes to its own backend. This demo has no backend, so it calls the HTTP API directly.
 //
-// Do not ship this file to your users: the API trusts its caller with everybody's messages. Move these calls into your
-// back end, which knows who is logged in and what they may see, and keep the manager token there.
+// Do not ship this file to your users: the HTTP API gives its caller access to the messages of all users. Move these
+// calls into your backend, which authenticates and authorizes users, and keep the manager token there.
 
 import { type Channel, type Message, SYSTEM, newId } from "./conversation";
-import { API_TIMEOUT_MS, CONVERSATIONS_MAX, MEMBERS_MAX, HISTORY_PAGE_SIZE, STREAM_DELAY_MS } from "./limits";
+import { API_TIMEOUT_MS, CONVERSATIONS_MAX, HISTORY_PAGE_SIZE, MEMBERS_MAX, STREAM_DELAY_MS } from "./limits";
 import { decode, decodeText, encode, text } from "./payload";
 
-/** The bit of `setting` that a streamed message has. */
+/** The bit in `setting` that marks a streamed message. */
 const STREAM = 2;
 
 interface StoredMessage {
@@ -48,7 +48,7 @@ export class Backend {
     private uid: string,
   ) {}
 
-  /** Our conversations, each with its last message. */
+  /** Returns the user's conversations, each with its last message. */
   async conversations() {
     const body = { uid: this.uid, msg_count: 1, page: 1, page_size: CONVERSATIONS_MAX };
     return (await this.call<StoredConversation[]>("/conversation/sync", body)).map((stored) => ({
@@ -58,7 +58,7 @@ export class Backend {
     }));
   }
 
-  /** The page of messages that ends with the seq `last`; without one, the newest. */
+  /** Returns the page of messages that ends at seq `last`, or the newest page if `last` is 0. */
   async history(channel: Channel, last = 0) {
     const body = { ...channelFields(channel), login_uid: this.uid, start_message_seq: last, limit: HISTORY_PAGE_SIZE };
     const page = await this.call<{ messages: StoredMessage[]; more: number }>("/channel/messagesync", body);
@@ -69,14 +69,14 @@ export class Backend {
     await this.call("/conversations/clearUnread", { ...channelFields(channel), uid: this.uid });
   }
 
-  /** Up to which seq somebody else has read a channel, which is named as they name it. */
+  /** Returns the seq up to which `uid` has read a channel. `channel` is given from that user's point of view. */
   async readSeq(uid: string, channel: Channel) {
     const body = { uid, channels: [channelFields(channel)], msg_count: 1 };
     const [conversation] = await this.call<StoredConversation[]>("/conversation/syncByChannels", body);
     return conversation.readed_to_msg_seq;
   }
 
-  /** Makes the group, too, if there is none. */
+  /** Adds a member to a group, and creates the group if it does not exist. */
   async addMember(group: Channel, uid: string) {
     await this.call("/channel/subscriber_add", { ...channelFields(group), subscribers: [uid] });
   }
@@ -87,13 +87,16 @@ export class Backend {
     return items.map(({ uid }) => uid);
   }
 
-  /** Writes as a bot does: an empty message, then an event for each word, then one that has the whole text stored. */
+  /**
+   * Streams text like a chatbot: sends an empty message, one delta event per word, and a close event that stores the
+   * full text.
+   */
   async stream(channel: Channel, content: string) {
     const message = { ...channelFields(channel), from_uid: this.uid, client_msg_no: newId() };
     const event = (event_type: string, payload: object) =>
       this.call("/message/event", { ...message, event_id: newId(), event_type, payload });
 
-    // With `check`, bans and lists hold as they do for a client.
+    // `check` applies bans, deny lists and allow lists as if a client had sent the message.
     const empty = { ...message, is_stream: 1, check: true, header: { red_dot: 1 }, payload: encode(text("")) };
     const { data } = await this.call<{ data: { reason: number } }>("/message/send", empty);
     if (data.reason !== 1) throw new Error(`The server rejected the stream (reason code ${data.reason}).`);
@@ -103,7 +106,7 @@ export class Backend {
         await new Promise((resolve) => setTimeout(resolve, STREAM_DELAY_MS));
       }
     } finally {
-      // Deltas live in the memory of one node. With the snapshot, the text is whole even if that node has died.
+      // Deltas are held only in one node's memory. The snapshot keeps the text complete even if that node has crashed.
       await event("stream.close", { snapshot: { kind: "text", text: content } });
     }
   }

@@ -1,4 +1,4 @@
-// One person's chat, and all that it does with the SDK. Begin to read here. It knows nothing of the screen.
+// One user's chat session. All SDK calls are in this file, so start reading here. It does not depend on the UI.
 
 import { type EventNotification, ReasonCode, type RecvMessage, WKIM, WKIMEvent } from "easyjssdk";
 import type { Backend } from "./backend";
@@ -8,15 +8,16 @@ import { COMMAND, type Payload, TEXT, parsePayload, text } from "./payload";
 
 export class Chat {
   readonly conversations = new Map<string, Conversation>();
-  /** The one that is on the screen. */
+  /** The conversation that is currently displayed. */
   current?: Conversation;
   connection: "online" | "connecting" | "offline" = "connecting";
-  /** What went wrong last, in words for the person. */
+  /** The last error, as a message for the user. Empty if there is none. */
   error = "";
-  /** Called whenever there is something else to show. */
+  /** Called whenever the state changes and the UI must be rendered again. */
   onChange = () => {};
 
   private readonly im: WKIM;
+  /** When the last typing indicator was sent, in Unix milliseconds. 0 lets the next one be sent immediately. */
   private typingSentAt = 0;
 
   constructor(
@@ -31,17 +32,17 @@ export class Chat {
     on(WKIMEvent.Connect, () => this.catchUp());
     on(WKIMEvent.Message, (message: RecvMessage) => this.onMessage(message));
     on(WKIMEvent.CustomEvent, (event: EventNotification) => this.onStreamEvent(event));
-    // The SDK tries five times to get a lost connection back.
+    // The SDK makes five attempts to reconnect.
     on(WKIMEvent.Disconnect, () => (this.connection = "offline"));
     on(WKIMEvent.Reconnecting, () => (this.connection = "connecting"));
   }
 
-  /** Fails with the server's reason as `code`, if the server gave one. */
+  /** Connects and logs in. If the server rejects the login, the error's `code` is the reason code. */
   connect() {
     return this.im.connect();
   }
 
-  /** Does something, and has what comes of it shown: at once, and again when it has ended or failed. */
+  /** Runs an action and renders twice: immediately, and when the action completes. A failure is stored in `error`. */
   async run(action: () => unknown) {
     try {
       const done = action();
@@ -53,7 +54,7 @@ export class Chat {
     this.onChange();
   }
 
-  // Writing
+  // Sending
 
   send(to: Conversation, payload: Payload) {
     const message = { from: this.uid, clientMsgNo: newId(), timestamp: Date.now() / 1000, payload };
@@ -62,14 +63,14 @@ export class Chat {
     return this.deliver(to, message);
   }
 
-  /** A message without an answer may have arrived or not. It is safe to call this again: the number stays the same. */
+  /** Sends or resends a message. Retrying after a timeout is safe: the server deduplicates by `clientMsgNo`. */
   async deliver(to: Conversation, message: Message) {
     message.failure = undefined;
     try {
       const ack = await this.im.send(to.id, to.type, message.payload, { clientMsgNo: message.clientMsgNo });
       to.add({ ...message, seq: ack.messageSeq });
     } catch (error) {
-      // Without a connection it waits for `catchUp`.
+      // While disconnected, the message stays pending and `catchUp` resends it.
       if (this.im.isConnected) message.failure = ReasonCode[Object(error).code] ?? "no response";
     }
   }
@@ -85,7 +86,7 @@ export class Chat {
     this.command(to, "typing", {});
   }
 
-  /** Tells those who are online now. It is not stored and takes no seq, and little is lost if it fails. */
+  /** Sends a best-effort command to online members. The command is not stored and has no seq. */
   private command(to: Channel, cmd: string, param: object) {
     const header = { noPersist: true, syncOnce: true };
     this.im.send(to.id, to.type, { type: COMMAND, cmd, param }, { header }).catch(() => {});
@@ -96,7 +97,7 @@ export class Chat {
   private async onMessage(received: RecvMessage) {
     const conversation = this.conversation({ id: received.channelId || SYSTEM, type: received.channelType });
     const from = received.fromUid || SYSTEM;
-    // Stored commands have seqs of their own, which are no places in the conversation.
+    // Stored commands have their own seqs, which are not positions in the conversation.
     if (received.header.syncOnce || !received.messageSeq) return this.onCommand(conversation, from, received.payload);
 
     const isNew = conversation.add({
@@ -131,14 +132,14 @@ export class Chat {
   }
 
   private onStreamEvent({ type, data }: EventNotification) {
-    // An event names the channel as its sender does, so between two people it may name us.
+    // An event identifies the channel from the sender's point of view, so a person channel's ID may be our own uid.
     const toUs = data.channel_type === WKIM.ChannelType.Person && data.channel_id === this.uid;
     const conversation = this.conversation({ id: toUs ? data.from_uid : data.channel_id, type: data.channel_type });
     const message = conversation.find(data.from_uid, data.client_msg_no);
     if (message?.stream !== "open" || message.payload.type !== TEXT) return;
 
     if (data.event_key === "main") {
-      // Events are never repeated, but the last one brings the whole text.
+      // Lost events are not redelivered, but the last event carries the full text.
       const fullText = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
       message.payload = text(String(fullText ?? message.payload.content + (data.payload?.delta ?? "")));
       if (data.stream_status !== "open") message.stream = "ended";
@@ -146,9 +147,11 @@ export class Chat {
     if (type === "stream.finish") message.stream = "ended";
   }
 
-  // Reading
+  // History and read receipts
 
-  /** The server pushes only to those who are there. After each login, ask for what came meanwhile. */
+  /**
+   * Runs after each login: resends pending messages and fetches missed ones. The server pushes only to online users.
+   */
   private async catchUp() {
     this.connection = "online";
     this.error = "";
@@ -164,7 +167,7 @@ export class Chat {
     if (this.current) await this.open(this.current);
   }
 
-  /** Opens a conversation that may be new. A group is joined for that. */
+  /** Opens a conversation that may not exist yet. If it is a group, joins the group first. */
   async startConversation(channel: Channel) {
     const conversation = (this.current = this.conversation(channel));
     if (conversation.isGroup) await this.addMember(conversation, this.uid);
@@ -178,7 +181,7 @@ export class Chat {
 
   private async loadNewest(conversation: Conversation) {
     const { messages, hasOlder } = await this.backend.history(conversation);
-    // Between what we had and this page there may be a gap.
+    // Drop older cached messages, because there may be a gap between them and this page.
     conversation.dropBefore(messages[0]?.seq ?? 0);
     messages.forEach((message) => conversation.add(message));
     conversation.hasOlder = hasOlder;
@@ -191,7 +194,10 @@ export class Chat {
     conversation.hasOlder = hasOlder;
   }
 
-  /** What is on the screen is read. The server keeps that for those who ask later; a command tells the others now. */
+  /**
+   * Marks the displayed conversation as read. The server stores the position for later queries, and a command notifies
+   * the members who are online.
+   */
   async markRead() {
     const conversation = this.current;
     if (!conversation || document.hidden) return;
@@ -199,7 +205,7 @@ export class Chat {
     const seq = conversation.lastSeq;
     if (seq <= conversation.reportedReadSeq) return;
     conversation.reportedReadSeq = seq;
-    // No reason to trouble the reader: the next mark makes up for it.
+    // Do not show a failure to the user: the next call retries.
     await this.backend.markRead(conversation).catch(() => (conversation.reportedReadSeq = 0));
     this.command(conversation, "read", { seq });
   }
@@ -212,7 +218,7 @@ export class Chat {
     group.members = await this.backend.members(group);
   }
 
-  /** Who takes part, and how far each has read. */
+  /** Loads the members of a conversation and their read positions. */
   private async loadMembers(conversation: Conversation) {
     const { id, type, isGroup } = conversation;
     conversation.members = isGroup ? await this.backend.members(conversation) : [id];

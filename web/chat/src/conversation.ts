@@ -1,12 +1,12 @@
-// What one window knows of one conversation. Nothing here touches the network.
+// Client-side state of one conversation. This module performs no network I/O.
 
 import { WKIMChannelType } from "easyjssdk";
 import type { Payload } from "./payload";
 
-/** Who sent a message that names no sender. */
+/** The uid shown for a message that has no sender. */
 export const SYSTEM = "____system";
 
-/** Between two people, `id` is the uid of the other one. */
+/** Identifies a channel. For a person channel, `id` is the other user's uid. */
 export interface Channel {
   id: string;
   type: number;
@@ -14,39 +14,39 @@ export interface Channel {
 
 export interface Message {
   from: string;
-  /** The sender's name for it. Sent twice under this name, it is stored once. */
+  /** The ID that the sender assigned. The server stores a message only once if it is resent with the same ID. */
   clientMsgNo: string;
-  /** Its place in the conversation, which it has once it is on the server's disk. */
+  /** The position in the conversation. Undefined until the server has stored the message. */
   seq?: number;
-  /** In seconds since 1970. */
+  /** Unix time in seconds. */
   timestamp: number;
   payload: Payload;
-  /** Of a message that is written while it is read. */
+  /** The state of a streamed message. Undefined for a regular message. */
   stream?: "open" | "ended";
-  /** Why our own message was not confirmed. */
+  /** The reason why sending failed. Set only for the user's own messages. */
   failure?: string;
 }
 
-/** `crypto.randomUUID` would do, but exists only on pages with TLS. */
+/** Returns a random ID. `crypto.randomUUID` is not used because it is available only in secure contexts. */
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
-/** "#team" is a group and "bob" a person: no uid has a "#". */
+/** Parses "#team" as a group and "bob" as a person channel. A uid cannot contain "#". */
 export function parseChannelName(name: string): Channel {
   if (name.startsWith("#")) return { id: name.slice(1), type: WKIMChannelType.Group };
   return { id: name, type: WKIMChannelType.Person };
 }
 
 export class Conversation implements Channel {
-  /** In the server's order; behind them our own that wait for their seq. */
+  /** Messages in seq order, followed by the user's own messages that have no seq yet. */
   messages: Message[] = [];
   hasOlder = false;
   unread = 0;
-  /** Up to which seq we have said that we have read. */
+  /** The highest seq that this client has reported as read. */
   reportedReadSeq = 0;
   members: string[] = [];
-  /** Up to which seq each of the others has read. */
+  /** The read position (seq) of each other member, by uid. */
   readonly readSeqs = new Map<string, number>();
-  /** Who is typing, with the timer that ends it. */
+  /** The users who are typing: maps each uid to the timer that clears its indicator. */
   readonly typing = new Map<string, number>();
 
   constructor(
@@ -70,9 +70,12 @@ export class Conversation implements Channel {
     return this.messages.find((message) => message.from === from && message.clientMsgNo === clientMsgNo);
   }
 
-  /** A message may come several times: pushed, pushed again, and in the history. Says whether it was new. */
+  /**
+   * Inserts or updates a message and returns whether it was new. The same message can arrive several times: in a push,
+   * in a retried push and in the history.
+   */
   add(message: Message): boolean {
-    // An imported history may have two messages under one name.
+    // Also compare seqs, because imported history may contain two messages with the same `clientMsgNo`.
     const existing = this.messages.find(
       ({ from, clientMsgNo, seq }) =>
         from === message.from && clientMsgNo === message.clientMsgNo && (!seq || !message.seq || seq === message.seq),

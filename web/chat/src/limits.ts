@@ -1,19 +1,22 @@
-/** Messages that are asked for at once. */
+// Limits and timeouts of the chat page.
+
+/** Number of messages per history request. */
 export const HISTORY_PAGE_SIZE = 30;
-/** Conversations in the list after a login: those with the newest messages. */
+/** Maximum number of conversations loaded after login, most recent first. */
 export const CONVERSATIONS_MAX = 50;
-/** Members of a group that are named, and whose read marks are asked for. */
+/** Maximum number of group members that are listed and whose read positions are loaded. */
 export const MEMBERS_MAX = 20;
-/** Characters of a text. */
+/** Maximum length of a text message, in characters. */
 export const TEXT_MAX = 4000;
-/** Pixels of an image's longer side. */
+/** Maximum length of an image's longer side, in pixels. */
 export const IMAGE_SIDE_MAX = 1280;
-/** Characters of an image as a data URL. The server takes payloads of up to 700 KiB. */
+/** Maximum length of an image's data URL, in characters. The server accepts payloads of up to 700 KiB. */
 export const IMAGE_URL_MAX = 300_000;
-/** Whoever types says so this often, and is believed for somewhat longer. */
+/** Minimum interval between two typing indicators from this client. */
 export const TYPING_INTERVAL_MS = 3000;
+/** How long a received typing indicator is shown. Must exceed `TYPING_INTERVAL_MS`. */
 export const TYPING_TIMEOUT_MS = 5000;
-/** The pause between two words of a stream. */
+/** Delay between two words of a streamed message. */
 export const STREAM_DELAY_MS = 90;
-/** How long the HTTP API is waited for. */
+/** Timeout of an HTTP API request. */
 export const API_TIMEOUT_MS = 30_000;

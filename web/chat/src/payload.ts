@@ -1,4 +1,4 @@
-// What is inside a message. The server does not look at it; the numbers are those that WuKongIM's SDKs agree on.
+// Message payloads. They are opaque to the server; the type numbers follow the convention of the WuKongIM SDKs.
 
 import { IMAGE_SIDE_MAX, IMAGE_URL_MAX } from "./limits";
 
@@ -11,7 +11,7 @@ export type Payload =
 
 export const text = (content: string): Payload => ({ type: TEXT, content });
 
-/** Anybody can send anything, so nothing is taken on trust. What we do not know is shown as it came. */
+/** Validates an untrusted payload. A payload in an unknown format is returned as plain text. */
 export function parsePayload(payload: unknown): Payload {
   const { type, content, url } = Object(payload);
   if (type === IMAGE && typeof url === "string") return { type, url };
@@ -19,7 +19,7 @@ export function parsePayload(payload: unknown): Payload {
   return text(typeof payload === "string" ? payload : (JSON.stringify(payload) ?? ""));
 }
 
-/** Makes the picture so small that it fits into the message. Your app would upload it, and send its address. */
+/** Scales an image down until it fits in a message as a data URL. A real app would upload it and send its URL. */
 export async function image(file: File): Promise<Payload> {
   const bitmap = await createImageBitmap(file).catch(() => {
     throw new Error(`${file.name} is not a supported image. Try a PNG or JPEG file.`);
@@ -34,7 +34,7 @@ export async function image(file: File): Promise<Payload> {
   }
 }
 
-/** Over HTTP a payload is in base64. */
+/** Encodes a payload as base64, as the HTTP API requires. */
 export function encode(payload: Payload): string {
   const bytes = new TextEncoder().encode(JSON.stringify(payload));
   return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));

@@ -1,15 +1,18 @@
-// Where the server is. Your app would learn it from your back end, which asks GET /route.
+// Server addresses and login requirements. A real app gets the address from its backend, which calls GET /route.
 
 export interface ServerSettings {
   wsUrl: string;
   apiUrl: string;
-  /** People need their token to log in. */
+  /** Whether users need a token to log in. */
   requiresToken: boolean;
-  /** The HTTP API needs the manager token. */
+  /** Whether the HTTP API requires the manager token. */
   requiresManagerToken: boolean;
 }
 
-/** No address is ever taken from the page's own URL: a link could then have tokens sent to a stranger. */
+/**
+ * Loads the settings from the server that served this page. Addresses are never read from the query string, because a
+ * malicious link could then send tokens to an attacker.
+ */
 export async function loadServerSettings(): Promise<ServerSettings> {
   const settings = await (await fetch("settings.json")).json();
   const resolve = (plain: string, secure: string) =>

@@ -1,4 +1,4 @@
-// Calls of the documented API (GET /docs at its port), and the session that they are made in.
+// Client for the HTTP API (documented at GET /docs on the API port) and session handling.
 
 import { useEffect, useState } from "preact/hooks";
 import { t } from "./i18n";
@@ -6,9 +6,10 @@ import { t } from "./i18n";
 export type Query = Record<string, string | number | undefined>;
 
 const TIMEOUT_MS = 20_000;
-/** Between two looks at what changes by itself. */
+/** Default polling interval for live data. */
 export const REFRESH_MS = 3_000;
 
+/** A failed request. `status` is the HTTP status, or 0 if the server did not respond. */
 export class ApiError extends Error {
   constructor(
     readonly status: number,
@@ -20,10 +21,12 @@ export class ApiError extends Error {
 
 export function withQuery(path: string, query: Query = {}): string {
   const entries = Object.entries(query).filter(([, value]) => value !== undefined && value !== "");
-  return entries.length ? `${path}?${new URLSearchParams(entries.map(([name, value]) => [name, String(value)]))}` : path;
+  return entries.length
+    ? `${path}?${new URLSearchParams(entries.map(([name, value]) => [name, String(value)]))}`
+    : path;
 }
 
-// The session is no cookie, because a cookie would also go to every other port of the same host.
+// The session token is not a cookie, because browsers would also send a cookie to every other port of the same host.
 async function call<T>(path: string, request: RequestInit): Promise<T> {
   const token = sessionStorage.getItem("session");
   const headers: HeadersInit = token ? { Authorization: `Bearer ${token}` } : {};
@@ -48,19 +51,23 @@ export async function signIn(username: string, password: string) {
 
 export const signOut = () => post("/manager/logout").then(clearSession);
 
-/** Nothing that the session has seen stays in the page. */
+/** Removes the session token and reloads the page, so that no data from the session remains in memory. */
 function clearSession() {
   sessionStorage.removeItem("session");
   location.reload();
 }
 
+/** The result of `useLoad`. While the first load is in flight, `data` and `error` are both undefined. */
 export interface LoadState<T> {
   data?: T;
   error?: Error;
   reload(): void;
 }
 
-/** Loads whenever `inputs` change, and every `everyMs` while the tab is seen. Old data is never shown for new inputs, or after an error. */
+/**
+ * Calls `load` whenever `inputs` change, and every `refreshMs` while the tab is visible. Never returns stale data after
+ * the inputs change or a load fails.
+ */
 export function useLoad<T>(load: () => Promise<T>, inputs: unknown[], refreshMs?: number): LoadState<T> {
   const key = JSON.stringify(inputs);
   const [state, setState] = useState<{ key?: string; data?: T; error?: Error }>({});

@@ -1,4 +1,4 @@
-// A chart of figures over time. Where nothing was measured, its line has a gap.
+// A time series chart. Missing samples appear as gaps in the line.
 
 import { useLayoutEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
@@ -7,7 +7,7 @@ import { locale, t } from "./i18n";
 import { Card } from "./ui";
 
 const HEIGHT = 150;
-/** These stand out against both themes, so a chart need not be drawn again when the theme changes. */
+/** These colors have enough contrast in both themes, so a theme change does not require a redraw. */
 const COLORS = ["#7367f0", "#12a08b", "#e0732c"];
 const AXIS = {
   stroke: "#7b8496",
@@ -18,6 +18,7 @@ const AXIS = {
 
 interface Props {
   title: string;
+  /** Sample times, in Unix seconds. */
   at: number[];
   lines: [label: string, values: (number | null)[]][];
   format: Format;
@@ -32,7 +33,7 @@ function options({ lines, format }: Props, width: number): uPlot.Options {
     fill: `${COLORS[n]}14`,
     width: 1.5,
     value: (_, value, __, index) => (index == null ? "" : format(value)),
-    // A measurement between two gaps makes no line.
+    // Draw a point for an isolated sample, which would otherwise be invisible.
     points: {
       show: false,
       size: 4,
@@ -60,7 +61,11 @@ export function Chart(props: Props) {
   const plot = useRef<uPlot>();
   const data: uPlot.AlignedData = [at, ...lines.map(([, values]) => values)];
   useLayoutEffect(() => {
-    const instance = (plot.current = new uPlot(options(props, container.current!.clientWidth), data, container.current!));
+    const instance = (plot.current = new uPlot(
+      options(props, container.current!.clientWidth),
+      data,
+      container.current!,
+    ));
     const observer = new ResizeObserver(
       ([
         {

@@ -1,4 +1,5 @@
-// "Why did this person not get this message?" What was seen to happen counts before what follows from today's lists.
+// Explains whether a user received a message, and why not. Steps recorded in the timeline take precedence over
+// conclusions from the current membership.
 
 import { reasonText, time } from "./format";
 import { t } from "./i18n";
@@ -6,22 +7,23 @@ import type { Membership, Message } from "./model";
 import { type Timeline, causeText, deviceLabel } from "./timeline";
 import type { Tone } from "./ui";
 
+/** The data needed to diagnose the delivery of one message to the user `uid`. */
 export interface DeliveryInfo {
   uid: string;
   timeline: Timeline;
-  /** Missing for a message that is not stored. */
+  /** Undefined if the message is not stored. */
   message?: Message;
-  /** Missing also for a third person in a chat of two. */
+  /** Undefined if the message is not stored, or if the user is not a participant of the person or agent channel. */
   membership?: Membership;
-  /** Whether the history shows the message to this person. */
+  /** Whether the message appears in this user's history. */
   visible?: boolean;
-  /** One of the two in a chat, which has no list of members. */
+  /** Whether the user is a participant of a person or agent channel. Such channels have no member list. */
   isParticipant?: boolean;
 }
 
 export type Diagnosis = [Tone, string];
 
-/** What holds for all recipients of a message that is not stored. */
+/** Explains why a message is not stored: it was rejected or is a duplicate. The result applies to all recipients. */
 export function diagnoseUnstored({ steps }: Timeline): Diagnosis | undefined {
   const refused = steps.find((s) => s.step === "refused");
   const original = steps.find((s) => s.stored_as)?.stored_as;
@@ -34,7 +36,10 @@ function diagnoseFromTimeline({ uid, timeline }: DeliveryInfo): Diagnosis | unde
     (step) => timeline.steps.findLast((s) => s.step === step && s.uid === uid),
   );
   if (acknowledged)
-    return ["good", t("Delivered to {0}: {1} acknowledged it at {2}.", uid, deviceLabel(acknowledged), time(acknowledged.at_ms))];
+    return [
+      "good",
+      t("Delivered to {0}: {1} acknowledged it at {2}.", uid, deviceLabel(acknowledged), time(acknowledged.at_ms)),
+    ];
   if (pushed)
     return [
       "warn",
@@ -45,14 +50,22 @@ function diagnoseFromTimeline({ uid, timeline }: DeliveryInfo): Diagnosis | unde
   if (offline) return ["warn", t("{0} was offline at {1}, so the message was not pushed.", uid, time(offline.at_ms))];
 }
 
-function diagnoseFromMembership({ uid, timeline, message, membership, visible, isParticipant }: DeliveryInfo): Diagnosis | undefined {
+function diagnoseFromMembership({
+  uid,
+  timeline,
+  message,
+  membership,
+  visible,
+  isParticipant,
+}: DeliveryInfo): Diagnosis | undefined {
   if (!message) return;
   if (message.from_uid === uid) return ["plain", t("{0} is the sender.", uid)];
   const { subscriber, position, subscribed_at_ms } = membership ?? {};
   if (!isParticipant && !subscriber && !position) return ["bad", t("{0} is not a member of this channel.", uid)];
   if (!visible) return ["bad", t("This message has a restricted audience that does not include {0}.", uid)];
-  if (!isParticipant && !subscriber && !position?.live) return ["warn", t("{0} is no longer a member of this channel.", uid)];
-  // The message itself knows only its second.
+  if (!isParticipant && !subscriber && !position?.live)
+    return ["warn", t("{0} is no longer a member of this channel.", uid)];
+  // The message's timestamp has a resolution of one second, so prefer the time from the timeline.
   const storedBy = timeline.steps.find((s) => s.step === "stored")?.at_ms ?? (message.timestamp + 1) * 1000;
   if ((subscribed_at_ms ?? 0) > storedBy)
     return ["warn", t("{0} was added to the channel after this message was sent.", uid)];
@@ -73,7 +86,7 @@ export function diagnose(delivery: DeliveryInfo): Diagnosis {
   );
 }
 
-/** Whether the back end heard that the person was not there. It is the back end that would have woken their phone. */
+/** Describes the `msg.offline` hook calls for the user. A backend typically reacts to them with a mobile push. */
 export function offlineNotification({ uid, timeline }: DeliveryInfo): string {
   const calls = timeline.steps.filter((s) => s.event === "msg.offline" && [uid, ""].includes(s.uid));
   const results = [...new Map(calls.map((s) => [s.receiver, s])).values()].map((s) => {

@@ -1,4 +1,4 @@
-// Numbers, times and codes in words. What was not measured is a dash, never a zero.
+// Formatting of numbers, times and codes. A missing value is shown as a dash, never as zero.
 
 import { locale, t } from "./i18n";
 import { type Channel, SYSTEM, participants } from "./model";
@@ -17,7 +17,7 @@ export const bytes = orDash((n) => {
   return `${number(n / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 });
 
-/** With the date, unless that is today. */
+/** Formats a Unix time in milliseconds. The date is omitted if it is today. */
 export function time(ms: number, fractionalSecondDigits?: 3): string {
   const at = new Date(ms);
   const clock = at.toLocaleTimeString(locale, {
@@ -70,5 +70,5 @@ const REASONS: Record<number, string> = {
   24: t("the channel is disbanded"),
   25: t("sending is banned"),
 };
-/** `name` is the protocol's, for a code without words of ours. */
+/** Describes a reason code. Falls back to `name`, the code's name in the protocol, if `REASONS` has no entry. */
 export const reasonText = (code: number, name: string) => `${REASONS[code] ?? name} (${code})`;

@@ -1,4 +1,5 @@
-// Messages as a chat reads. Strangers wrote them: they are only ever text, and nothing that they link to is loaded.
+// Message history, displayed as a chat. Payloads are untrusted: they are rendered only as text, and URLs in them are
+// never loaded.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { REFRESH_MS, post, useLoad } from "./api";
@@ -6,12 +7,12 @@ import { bytes, time } from "./format";
 import { t } from "./i18n";
 import { type Channel, type Message, participants, unrestrictedQuery } from "./model";
 import { href } from "./route";
-import { Loaded, Note, PAGE_SIZE, UserLink, PagerButton } from "./ui";
+import { Loaded, Note, PAGE_SIZE, PagerButton, UserLink } from "./ui";
 
 const TEXT_LENGTH_MAX = 2_000;
 const IMAGE = 2;
 
-/** A payload as text, if it is any. */
+/** Decodes a base64 payload as UTF-8. Returns a placeholder for binary data. */
 export function decodePayload(base64: string): string {
   const raw = Uint8Array.from(atob(base64), (c) => c.charCodeAt(0));
   try {
@@ -21,7 +22,7 @@ export function decodePayload(base64: string): string {
   }
 }
 
-/** What the SDKs would show of it. */
+/** Returns the text that an SDK would display for a message, or the raw payload if its format is unknown. */
 function content(message: Message): string {
   const text = decodePayload(message.stream_data ?? message.payload);
   try {
@@ -51,11 +52,18 @@ export function Bubble({ message, right }: { message: Message; right?: boolean }
   );
 }
 
-export const MessageHistory = ({ channel }: { channel: Channel }) => <HistoryPages key={JSON.stringify(channel)} channel={channel} />;
+export const MessageHistory = ({ channel }: { channel: Channel }) => (
+  <HistoryPages key={JSON.stringify(channel)} channel={channel} />
+);
 
 function HistoryPages({ channel }: { channel: Channel }) {
   const [starts, setStarts] = useState<number[]>([]);
-  const request = { ...unrestrictedQuery(channel), start_message_seq: starts.at(-1) ?? 0, pull_mode: 0, limit: PAGE_SIZE };
+  const request = {
+    ...unrestrictedQuery(channel),
+    start_message_seq: starts.at(-1) ?? 0,
+    pull_mode: 0,
+    limit: PAGE_SIZE,
+  };
   const page = useLoad(
     () => post<{ more: number; messages: Message[] }>("/channel/messagesync", request),
     [request],
@@ -70,7 +78,9 @@ function HistoryPages({ channel }: { channel: Channel }) {
         <Loaded from={page}>
           {({ messages }) =>
             messages.length ? (
-              messages.map((m) => <Bubble key={m.message_seq} message={m} right={m.from_uid === participants(channel)?.[1]} />)
+              messages.map((m) => (
+                <Bubble key={m.message_seq} message={m} right={m.from_uid === participants(channel)?.[1]} />
+              ))
             ) : (
               <Note>{t("No messages.")}</Note>
             )
@@ -81,7 +91,9 @@ function HistoryPages({ channel }: { channel: Channel }) {
         <PagerButton onClick={page.data?.more && first > 1 ? () => setStarts([...starts, first - 1]) : undefined}>
           {t("Older")}
         </PagerButton>
-        <PagerButton onClick={starts.length ? () => setStarts(starts.slice(0, -1)) : undefined}>{t("Newer")}</PagerButton>
+        <PagerButton onClick={starts.length ? () => setStarts(starts.slice(0, -1)) : undefined}>
+          {t("Newer")}
+        </PagerButton>
       </div>
     </>
   );

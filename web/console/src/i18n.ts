@@ -1,4 +1,4 @@
-// Texts are written in English where they are used. The compiler refuses one that zh.ts does not translate.
+// Translation. UI strings are written in English where they are used; a string missing from zh.ts is a type error.
 
 import { zh } from "./zh";
 
@@ -12,7 +12,7 @@ export function switchLanguage() {
   location.reload();
 }
 
-/** The phrase in the reader's language, with values in place of {0}, {1} and so on. */
+/** Translates a phrase into the current language and replaces {0}, {1} and so on with `values`. */
 export function t(phrase: Phrase, ...values: (string | number)[]): string {
   return (isChinese ? zh[phrase] : phrase).replace(/\{(\d)\}/g, (_, n) => String(values[n]));
 }

@@ -1,4 +1,4 @@
-// The frame around all pages: who is signed in, the menu, the search field, language and theme.
+// Entry point and layout of the console: session, menu, search field, and the language and theme switches.
 
 import "@picocss/pico/css/pico.indigo.min.css";
 import "uplot/dist/uPlot.min.css";
@@ -12,14 +12,14 @@ import { Cluster } from "./pages/cluster";
 import { Hooks } from "./pages/hooks";
 import { Login } from "./pages/login";
 import { MessagePage } from "./pages/message";
-import { Users, UserPage } from "./pages/users";
+import { UserPage, Users } from "./pages/users";
 import { Plugins } from "./pages/plugins";
 import { Search } from "./pages/search";
 import { Overview } from "./pages/overview";
 import { type PageProps, go, href, useRoute } from "./route";
-import { InlineForm, Heading, Loaded, Permissions } from "./ui";
+import { Heading, InlineForm, Loaded, Permissions } from "./ui";
 
-/** Each entry leads to the first of its pages. The icon is a path in a square of 24. */
+/** Each entry links to the first of its `pages`. `icon` is an SVG path in a 24×24 view box. */
 const MENU: { title: string; icon: string; pages: Record<string, FunctionComponent<PageProps>> }[] = [
   { title: t("Overview"), icon: "M3 13h4l3-8 4 14 3-6h4", pages: { overview: Overview } },
   {
@@ -69,7 +69,7 @@ function Layout({ username }: { username: string }) {
   const entry = MENU.find(({ pages }) => Object.hasOwn(pages, page));
   const Page = entry?.pages[page] ?? Overview;
   const main = useRef<HTMLElement>(null);
-  // Upon leaving a page, so that keyboard and screen reader go on at the top of the next.
+  // On navigation, move the focus to the top of the new page for keyboard and screen reader users.
   useLayoutEffect(
     () => () => {
       main.current?.focus();

@@ -1,4 +1,4 @@
-// What several pages know of channels, people and nodes.
+// API types and helpers for channels, users and nodes that several pages share.
 
 export const PERSON = 1;
 const AGENT = 11;
@@ -41,7 +41,7 @@ export interface Membership {
   whitelisted: boolean;
   position: { live: boolean; read_seq: number; deleted_to: number } | null;
 }
-/** `message_id` is left out: it has more digits than a number holds. */
+/** A stored message. `message_id` is omitted because it exceeds the precision of a JavaScript number. */
 export interface Message {
   message_idstr: string;
   client_msg_no: string;
@@ -74,20 +74,23 @@ export interface ClusterStatus {
   slots: { id: number; leader_id: number }[];
 }
 
-/** Only what names it, for a query. */
+/** Returns only the fields that identify a channel, for use in a request. */
 export const channelKey = ({ channel_id, channel_type }: Channel): Channel => ({ channel_id, channel_type });
 
-/** The two whose chat it is, if it is one. */
+/** Returns the two participants of a person or agent channel, sorted. Undefined for other channels. */
 export function participants({ channel_id, channel_type }: Channel): string[] | undefined {
   const uids = channel_id.replace(/____cmd$/, "").split("@");
   return [PERSON, AGENT].includes(channel_type) && uids.length === 2 ? uids.sort() : undefined;
 }
 
-/** A channel as `uid` names it, in the form that is the same for everybody. */
+/** Converts a channel from the point of view of `uid` to the "a@b" form, which does not depend on the viewer. */
 export function canonicalChannel(uid: string, { channel_id, channel_type }: Channel): Channel {
   const short = [PERSON, AGENT].includes(channel_type) && !channel_id.includes("@");
   return { channel_id: short ? `${uid}@${channel_id}` : channel_id, channel_type };
 }
 
-/** Asks for everything in a channel, also for what only some members see. */
-export const unrestrictedQuery = (channel: Channel) => ({ ...channelKey(channel), login_uid: participants(channel)?.[0] ?? SYSTEM });
+/** Returns request fields that read all messages of a channel, including those with a restricted audience. */
+export const unrestrictedQuery = (channel: Channel) => ({
+  ...channelKey(channel),
+  login_uid: participants(channel)?.[0] ?? SYSTEM,
+});

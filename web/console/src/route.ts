@@ -1,4 +1,4 @@
-// Where the reader is stands behind the # of the address, so every view can be linked to and gone back to.
+// Hash-based routing. The page and its parameters are in the URL fragment, so links and the back button work.
 
 import { useLayoutEffect, useState } from "preact/hooks";
 import { type Query, withQuery } from "./api";

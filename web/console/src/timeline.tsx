@@ -1,10 +1,10 @@
-// The steps that the server has noted of a message or a person (GET /timeline).
+// The timeline: the steps that the server recorded for a message or a user (GET /timeline).
 
 import { deviceName, levelName, reasonText, time } from "./format";
 import { t } from "./i18n";
-import { Badge, type Column, MessageLink, Note, UserLink, Table, type Tone } from "./ui";
+import { Badge, type Column, MessageLink, Note, Table, type Tone, UserLink } from "./ui";
 
-/** Which of the optional members it has depends on `step`. */
+/** One recorded step. The value of `step` determines which optional fields are present. */
 export interface TimelineStep {
   step: string;
   at_ms: number;
@@ -79,7 +79,7 @@ function describeStep(s: TimelineStep): [Tone, label: string, detail?: string] {
   }
 }
 
-/** With `uid` it is that person's, and names the messages. Without, it is a message's, and names the people. */
+/** Shows a user's timeline with a message column if `uid` is set, otherwise a message's timeline with a user column. */
 export function TimelineTable({ timeline, uid }: { timeline: Timeline; uid?: string }) {
   const subjectColumn: Column<TimelineStep> = uid
     ? [t("Message"), (s) => s.message_idstr && <MessageLink id={s.message_idstr} uid={uid} />]

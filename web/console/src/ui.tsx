@@ -1,4 +1,4 @@
-// The parts that pages are made of. Pico styles the elements; style.css adds the few classes.
+// Shared UI components. Pico CSS styles the HTML elements, and style.css adds a few classes.
 
 import { type ComponentChildren as Children, createContext } from "preact";
 import { useContext, useLayoutEffect, useState } from "preact/hooks";
@@ -11,7 +11,7 @@ import { href } from "./route";
 export const PAGE_SIZE = 25;
 export type Tone = "good" | "warn" | "bad" | "plain";
 
-/** Those of the session, as `resource:actions,...`. */
+/** The session's permissions, in the form `resource:actions,...`. */
 export const Permissions = createContext("");
 
 export function Heading({ title, children }: { title: string; children?: Children }) {
@@ -70,7 +70,7 @@ export function FlagBadges({ flags }: { flags: Flags }) {
   );
 }
 
-/** Shows what was loaded, or why it was not. */
+/** Renders the loaded data, a loading indicator, or the error with a retry button. */
 export function Loaded<T>({ from, children }: { from: LoadState<T>; children: (data: T) => Children }) {
   if (from.error) {
     return (
@@ -105,7 +105,7 @@ export function Table<T>({
   rowKey?: (row: T) => string | number;
 }) {
   if (!rows.length) return <Note>{empty ?? t("None")}</Note>;
-  // It takes the focus so that the arrow keys can scroll it.
+  // `tabIndex` makes the table focusable, so that the arrow keys can scroll it.
   return (
     <div class="scroll" tabIndex={0}>
       <table>
@@ -143,7 +143,7 @@ export const Properties = ({ items }: { items: [string, Children][] }) => (
   </dl>
 );
 
-/** Unlike a disabled button, one without `onClick` keeps the focus. */
+/** A pagination button that is inactive without `onClick`. Uses `aria-disabled`, since `disabled` drops the focus. */
 export const PagerButton = ({ onClick, children }: { onClick?: () => void; children: Children }) => (
   <button class="outline" aria-disabled={!onClick} onClick={onClick}>
     {children}
@@ -157,8 +157,10 @@ interface PagedProps<T> {
   children: (items: T[], reload: () => void) => Children;
 }
 
-/** A route that answers page by page. Another query begins at the first page. */
-export const Paged = <T,>(props: PagedProps<T>) => <PagedList key={JSON.stringify([props.path, props.query])} {...props} />;
+/** Loads and renders a paginated API route. Changing `path` or `query` returns to the first page. */
+export const Paged = <T,>(props: PagedProps<T>) => (
+  <PagedList key={JSON.stringify([props.path, props.query])} {...props} />
+);
 
 function PagedList<T>({ path, query, refreshMs, children }: PagedProps<T>) {
   const [cursors, setCursors] = useState<string[]>([]);
@@ -169,7 +171,9 @@ function PagedList<T>({ path, query, refreshMs, children }: PagedProps<T>) {
       <Loaded from={page}>{({ items }) => children(items, page.reload)}</Loaded>
       {(next || cursors.length > 0) && (
         <div class="pager">
-          <PagerButton onClick={cursors.length ? () => setCursors(cursors.slice(0, -1)) : undefined}>{t("Previous")}</PagerButton>
+          <PagerButton onClick={cursors.length ? () => setCursors(cursors.slice(0, -1)) : undefined}>
+            {t("Previous")}
+          </PagerButton>
           <span aria-live="polite">{t("Page {0}", cursors.length + 1)}</span>
           <PagerButton onClick={next ? () => setCursors([...cursors, next]) : undefined}>{t("Next")}</PagerButton>
         </div>
@@ -178,7 +182,7 @@ function PagedList<T>({ path, query, refreshMs, children }: PagedProps<T>) {
   );
 }
 
-/** One field and its button. */
+/** A form with one text input and a submit button. */
 export function InlineForm({
   label,
   button,
@@ -236,7 +240,7 @@ export function Select({
   );
 }
 
-/** Nothing for a node that is alone. `unchosen` says what is shown while no node is chosen. */
+/** A node selector, hidden on a standalone node. `defaultLabel` is shown while no node is selected. */
 export function NodeSelect({
   value = "",
   defaultLabel,
@@ -253,7 +257,7 @@ export function NodeSelect({
   ) : null;
 }
 
-/** A button that changes something, with what came of it. An account that may not write `resource` does not see it. */
+/** A button that runs a write operation and shows the result. Hidden without write permission on `resource`. */
 export function Action({
   resource,
   confirm,

@@ -1,4 +1,5 @@
-//! Where in a cluster a call is served, and what may be done when its answer is lost (cluster-and-raft 4.24).
+//! Decides which slot leader serves an API request, and whether the request may be retried when its response is lost
+//! (cluster-and-raft 4.24).
 
 use super::hooks::HookRequest;
 use super::retention::RetentionRequest;
@@ -7,24 +8,26 @@ use wukong_base::error::Refusal;
 use wukong_base::ids::SlotId;
 use wukong_proto::ReasonCode;
 
-/// Whether something is asked again when nobody knows what became of it.
+/// Whether a request may be retried when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryPolicy {
-    /// Neither how often it is done matters, nor in which order.
+    /// The request may be executed any number of times and in any order.
     AnyOrder,
-    /// It is done once however often it is asked, and what was asked after it stays behind it.
+    /// Retries are deduplicated, so the request takes effect once. Later requests must not overtake it.
     InOrder,
+    /// The request must not be retried, because it could take effect twice.
     Never,
 }
 
 impl ApiRequest {
-    /// The slot whose leader serves it. None: the shard that was handed the call does.
+    /// Returns the slot whose leader serves the request, or `None` if the shard that received the request serves it.
     #[must_use]
     pub fn serving_slot(&self, slots: u16) -> Option<SlotId> {
         match self {
             Self::CloseConn { .. } | Self::Hooks(HookRequest::State { .. }) => None,
             Self::Retention(request) if matches!(**request, RetentionRequest::LocalStatus { .. }) => None,
-            // Each part goes to a leader of its own, and would be forwarded twice.
+            // These requests are split up among several leaders. Forwarding the whole request would forward each part
+            // twice.
             Self::OnlineStatus { .. } | Self::SendBatch { .. } => None,
             _ => Some(self.slot(slots)).filter(|slot| slot.0 < slots),
         }
@@ -32,10 +35,10 @@ impl ApiRequest {
 
     pub(crate) fn retry_policy(&self) -> RetryPolicy {
         match self {
-            // Only a log knows a number again.
+            // Deduplication needs a stored message with a `client_msg_no`.
             Self::Send(s) if s.flags.no_persist() || s.client_msg_no.trim().is_empty() => RetryPolicy::Never,
             Self::Send(_) => RetryPolicy::InOrder,
-            // These wait for no space on the disk, and change something all the same.
+            // These requests can change state even where `is_write` is false.
             Self::SendBatch { .. }
             | Self::CommandSync { .. }
             | Self::Hooks(HookRequest::Retry(_) | HookRequest::Drop(_)) => RetryPolicy::Never,
@@ -49,7 +52,8 @@ impl ApiRequest {
         }
     }
 
-    /// Whether rows of its slot decide the answer, and no entry that is committed afterwards proves that they were the newest.
+    /// Returns whether the response depends on the slot's tables, and no later commit proves that the rows were
+    /// current. The leader must confirm its leadership before it serves such a request.
     pub(crate) fn reads_slot(&self) -> bool {
         match self {
             Self::Send(send) => send.check,
@@ -88,7 +92,9 @@ impl ApiRequest {
 }
 
 impl ApiResponse {
-    /// An earlier attempt may have stored the message: a no to this one does not mean that it is not stored.
+    /// Turns a failure into an unknown outcome, because an earlier attempt may have stored the message.
+    ///
+    /// Successes and validation errors stay unchanged.
     pub fn mark_outcome_unknown(&mut self) {
         match self {
             Self::Refused(Refusal::Invalid(_)) => {}

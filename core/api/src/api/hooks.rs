@@ -1,5 +1,7 @@
-//! What the server tells back ends and asks of them, and what operators ask about that (docs/guide/hooks.md). The core decides what is owed to
-//! whom and when it is tried again; the shell makes each call once, and says how it ended.
+//! Hook calls from a shard to external receivers, and administrative requests about hooks (docs/guide/hooks.md).
+//!
+//! A receiver is a webhook, a plugin or the search index. The core tracks which items are pending for each receiver and
+//! decides when to retry. The runtime makes each call once and reports the result.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,176 +13,237 @@ use wukong_proto::{Flags, ReasonCode, Setting, Text};
 use wukong_store::Record;
 use wukong_store::hooks::{DeadLetter, EndedStream, OfflineRecipient, StatusLine};
 
-/// A call to the outside, answered by one [`HookResult`].
+/// One call to a receiver. The runtime completes it with one [`HookResult`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookCall {
+    /// The receiver to call.
     pub to: Receiver,
-    /// After this time the call has failed, and the shell may give it up.
+    /// The time after which the call counts as failed. The runtime may then cancel it.
     pub timeout: Duration,
+    /// The notification or check to send.
     pub payload: HookPayload,
 }
 
-/// What a call is about.
+/// The content of a hook call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HookPayload {
-    /// These happened: at least one, all of the feed's kind, in order for each channel or user. Answer: `Accepted`.
-    Notify { feed: Feed, items: Vec<HookItem> },
-    /// May this message be sent? Answer: `Allowed` or `Denied`.
+    /// Notifies the receiver of events. The expected result is [`HookResult::Accepted`].
+    Notify {
+        /// The feed that the items belong to.
+        feed: Feed,
+        /// At least one item. All items are of the feed's kind, and are in order for each channel or user.
+        items: Vec<HookItem>,
+    },
+    /// Checks whether a message may be sent. The expected result is [`HookResult::Allowed`] or [`HookResult::Denied`].
     CheckSend(Box<SendCheck>),
-    /// May this device log in? Answer: `LoggedIn` or `Denied`.
+    /// Checks whether a device may log in. The expected result is [`HookResult::LoggedIn`] or [`HookResult::Denied`].
     CheckToken(Box<TokenCheck>),
 }
 
-/// One thing that a receiver is told. Channels are in stored form.
+/// One event that a feed delivers to its receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookItem {
+    /// A message was stored.
     Stored {
+        /// The message's channel, in stored form.
         channel: ChannelKey,
+        /// The stored message.
         record: Record,
     },
-    /// `to` is not empty, and the sender is not among them. A message that is not stored has seq 0.
+    /// Some recipients of a message were offline.
     Offline {
+        /// The message's channel, in stored form.
         channel: ChannelKey,
+        /// The message. Its seq is 0 if it is not stored.
         record: Record,
+        /// The offline recipients. The list is never empty and never includes the sender.
         to: Vec<OfflineRecipient>,
     },
+    /// A connection of a user went online or offline.
     Status {
+        /// The user whose status changed.
         uid: Text,
+        /// The details of the change.
         line: StatusLine,
     },
+    /// A message's event stream ended.
     Stream(Box<EndedStream>),
 }
 
-/// A message that its sender may send as far as the server knows, and that is not stored yet.
+/// A message for an interceptor to check. It has passed the server's own checks but is not stored yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendCheck {
-    /// The id that it will have.
+    /// The id that the message will have.
     pub message_id: i64,
+    /// The sender.
     pub from_uid: Text,
-    /// As the sender named it.
+    /// The channel id, in client form as the sender wrote it.
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
+    /// The header flags of the message.
     pub flags: Flags,
+    /// The setting bits of the message.
     pub setting: Setting,
+    /// The sender's deduplication key.
     pub client_msg_no: Text,
+    /// The topic of the message. May be empty.
     pub topic: Text,
-    /// As the checker before left it.
+    /// The payload, including any change by previous interceptors.
     pub payload: Bytes,
-    /// `None`: a back end sent it, or the connection was kicked meanwhile.
+    /// The sending device. `None` if a backend sent the message, or if the connection has been kicked since.
     pub device: Option<SendingDevice>,
 }
 
-/// Where a SEND came from.
+/// The device from which a SEND came.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendingDevice {
+    /// The connection on which the SEND arrived.
     pub conn: ConnRef,
+    /// The device id from the CONNECT frame.
     pub id: Text,
+    /// The device type: 0 app, 1 web, 2 PC.
     pub flag: u8,
-    /// 0 slave, 1 master.
+    /// The device level: 0 slave, 1 master.
     pub level: u8,
 }
 
-/// What a CONNECT says.
+/// The credentials from a CONNECT frame, for an external token check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenCheck {
+    /// The user who wants to log in.
     pub uid: Text,
+    /// The token that the client presented.
     pub token: Text,
+    /// The id that the client chose for its device.
     pub device_id: Text,
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
 }
 
-/// How a call ended. An answer that does not fit its call counts as `Failed`.
+/// The result of a hook call. A result that does not match the kind of call is treated as [`Self::Failed`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookResult {
-    /// The receiver has all items.
+    /// The receiver accepted all items.
     Accepted,
-    /// The message may be sent, with this payload if there is one.
+    /// The message may be sent. `Some` replaces its payload.
     Allowed(Option<Bytes>),
-    /// No: a SENDACK has this reason, a CONNACK always `AUTH_FAIL`.
+    /// The message or login is rejected. A SENDACK carries this reason, whereas a CONNACK always carries `AUTH_FAIL`.
     Denied(ReasonCode),
-    /// The token is right, for a device of this level: 0 slave, 1 master.
-    LoggedIn { level: u8 },
-    /// An error, a broken connection, or no answer: what the call carried may be to blame. The text is for operators.
+    /// The token is valid.
+    LoggedIn {
+        /// The level of the device: 0 slave, 1 master.
+        level: u8,
+    },
+    /// The call ended with an error, a broken connection or a timeout. The call's content may be the cause. The text
+    /// describes the error for operators.
     Failed(Text),
-    /// Nobody looked at the call: there was no connection, or the receiver said that it is busy.
+    /// The receiver did not process the call: there was no connection, or the receiver reported that it is busy. The
+    /// text describes the error for operators.
     Unavailable(Text),
 }
 
-/// What operators ask about hooks. Answer: `Done`, unless another one is named.
+/// An administrative request about hooks. The response is `ApiResponse::Done` unless the variant names another one.
+///
+/// An unknown dead letter id fails with `Refusal::Invalid`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookRequest {
-    /// Answer: [`HookReport::State`].
+    /// Reads the state of one shard's feeds and interceptors. Returns [`HookReport::State`].
     State {
+        /// The local shard to query.
         shard: ShardId,
     },
-    /// A slot's dead letters behind `after`, oldest first; none: that was all. Answer: [`HookReport::DeadLetters`].
+    /// Reads one page of a slot's dead letters, oldest first. Returns [`HookReport::DeadLetters`]. An empty page marks
+    /// the end.
     DeadLetters {
+        /// The slot that stores the dead letters.
         slot: SlotId,
+        /// The last id of the previous page, or `None` for the first page.
         after: Option<DeadLetterId>,
     },
-    /// Answer: [`HookReport::DeadLetter`]. Here and below, an id that is no letter's is `Refusal::Invalid`.
+    /// Reads one dead letter with its items. Returns [`HookReport::DeadLetter`].
     DeadLetter(DeadLetterId),
-    /// It is owed again, with a new horizon.
+    /// Turns a dead letter back into a pending hook task. Its retry age starts again at zero.
     Retry(DeadLetterId),
+    /// Deletes a dead letter without delivering it.
     Drop(DeadLetterId),
-    /// Channels of a slot that have a log, behind `after`; none: that was all. Answer: `ApiResponse::Channels`.
+    /// Reads one page of the channels in a slot that have a log. Returns `ApiResponse::Channels`. An empty page marks
+    /// the end.
     Channels {
+        /// The slot whose channels are listed.
         slot: SlotId,
+        /// The last channel of the previous page, or `None` for the first page.
         after: Option<ChannelKey>,
     },
-    /// Everything that the channel has now is owed once more to this receiver of stored messages, beside what else is.
+    /// Delivers all current messages of a channel to a receiver again, in addition to any pending hook tasks.
     Replay {
+        /// The receiver. It must have a feed for stored messages.
         to: Receiver,
+        /// The channel to replay, in stored form.
         channel: ChannelKey,
     },
 }
 
-/// Answers to [`HookRequest`].
+/// The response to a [`HookRequest`] that returns data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookReport {
+    /// The state of one shard's hooks.
     State {
+        /// One entry per feed.
         feeds: Vec<FeedState>,
+        /// One entry per interceptor, including the token check.
         interceptors: Vec<InterceptorState>,
     },
+    /// One page of dead letters, oldest first.
     DeadLetters(Vec<(DeadLetterId, DeadLetter)>),
-    /// With what the receiver was to be told, as far as it can be read.
+    /// One dead letter, and those of its items that can still be read.
     DeadLetter(DeadLetter, Vec<HookItem>),
 }
 
-/// How a feed does at one shard. Counts are since the process began.
+/// The state of one feed on one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedState {
+    /// The feed's receiver and event kind.
     pub feed: Feed,
-    /// Items that are owed, as far as memory knows them; `more`: the disk may know of others.
+    /// The number of undelivered items in the hook tasks that are in memory.
     pub pending: u64,
+    /// Whether the disk may hold hook tasks that `pending` does not include.
     pub more: bool,
+    /// Totals since the process started.
     pub counts: FeedCounts,
-    /// Why the last call failed; empty if it did not.
+    /// The error of the last call, or empty if that call succeeded.
     pub error: Text,
 }
 
-/// What became of the calls and items of a feed.
+/// Counters for the calls and items of one feed, since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedCounts {
+    /// Calls made to the receiver.
     pub calls: u64,
+    /// Calls that failed.
     pub failed_calls: u64,
-    /// Items.
+    /// Items that the receiver accepted.
     pub accepted: u64,
+    /// Items that became dead letters.
     pub dead_lettered: u64,
-    /// Items that were in memory only and could not be told in time, and status lines that later ones pushed out.
+    /// Items that were dropped: memory-only items that could not be delivered in time, and status lines that newer ones
+    /// displaced.
     pub lost: u64,
 }
 
-/// How a checker does at one shard.
+/// The state of one interceptor on one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterceptorState {
+    /// The receiver that performs the checks.
     pub receiver: Receiver,
-    /// Its circuit breaker is open: it is asked only now and then.
+    /// Whether the circuit breaker is open. If so, the interceptor is called only for occasional probes.
     pub breaker_open: bool,
+    /// The number of checks that the interceptor allowed.
     pub allowed: u64,
+    /// The number of checks that the interceptor denied.
     pub denied: u64,
-    /// Messages of which it said nothing, asked or not.
+    /// The number of checks without a decision, because the call failed or was skipped.
     pub unanswered: u64,
-    /// Why the last call failed; empty if it did not.
+    /// The error of the last call, or empty if that call succeeded.
     pub error: Text,
 }

@@ -1,5 +1,7 @@
-//! Calls that delete (docs/operations/retention.md). Long work is cut into steps, each a call with a bounded cost whose answer says how to go on.
-//! Any step may be repeated, and work that was broken off may be begun again.
+//! API requests that manage retention rules and delete data (docs/operations/retention.md).
+//!
+//! Long operations are split into steps. Each step is one request with a bounded cost, and its response says how to
+//! continue. Any step may be retried, and an interrupted operation may be restarted.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -9,52 +11,99 @@ use wukong_proto::Text;
 use wukong_store::lists::ListKind;
 use wukong_store::retention::{Deletions, RetentionRule};
 
-/// Channels are in stored form.
+/// A request about retention or deletion. All channels are in stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionRequest {
-    /// The rule of a channel. With an empty id: of its type, or with type 0 of all. `None` removes it.
-    SetRule { scope: ChannelKey, rule: Option<RetentionRule> },
-    /// The rules whose scope has this id.
-    Rules { id: Text },
-    /// One step.
+    /// Sets or removes a retention rule.
+    SetRule {
+        /// The channel that the rule applies to. An empty id selects all channels of the type, and an empty id with
+        /// type 0 selects all channels.
+        scope: ChannelKey,
+        /// The new rule. `None` removes the rule.
+        rule: Option<RetentionRule>,
+    },
+    /// Reads the rules whose scope has the given channel id.
+    Rules {
+        /// The channel id. Empty selects the rules for channel types and the rule for all channels.
+        id: Text,
+    },
+    /// Runs one step of a deletion.
     Delete(Deletion),
-    /// Whether this node leads the slot, and how many logs its shard has yet to prune.
-    LocalStatus { slot: SlotId },
-    /// A page of what is deleted in a slot, from this generation on.
-    Deletions { slot: SlotId, from: u64 },
-    /// Which lists name this user, of a page of the slot's channels.
-    Lists { slot: SlotId, uid: Text, after: Option<ChannelKey> },
-    /// Removes a user's devices, and a page of their conversations. Those stay that are named after them, like a chat of two.
-    EraseUser { uid: Text, after: Option<ChannelKey>, dry_run: bool },
+    /// Reports whether this node leads a slot, and how many logs the slot's shard still has to prune.
+    LocalStatus {
+        /// The slot to report on.
+        slot: SlotId,
+    },
+    /// Reads one page of the deleted seq ranges of a slot's channels.
+    Deletions {
+        /// The slot to read.
+        slot: SlotId,
+        /// The channel generation at which the page starts (inclusive).
+        from: u64,
+    },
+    /// Scans one page of a slot's channels for lists that contain a user.
+    Lists {
+        /// The slot to scan.
+        slot: SlotId,
+        /// The user to search for.
+        uid: Text,
+        /// The `next` of the previous response, or `None` for the first page.
+        after: Option<ChannelKey>,
+    },
+    /// Removes a user's devices and one page of the user's conversations.
+    ///
+    /// Conversations whose channel id contains the uid, such as person channels, are kept.
+    EraseUser {
+        /// The user to erase.
+        uid: Text,
+        /// The `next` of the previous response, or `None` for the first page.
+        after: Option<ChannelKey>,
+        /// If `true`, only counts what would be removed.
+        dry_run: bool,
+    },
 }
 
-/// The answer to the request of the same name. `next`: what to ask with for the next page.
+/// The response to the [`RetentionRequest`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionResponse {
-    /// By channel type.
+    /// The rules, each with its channel type.
     Rules(Vec<(u8, RetentionRule)>),
-    /// To be asked again until it [is done](Deletion::is_done).
+    /// The state of the deletion after this step. Send it again until [`Deletion::is_done`] returns `true`.
     Delete(Deletion),
+    /// The status of a slot on this node.
     LocalStatus {
+        /// Whether this node leads the slot.
         is_leader: bool,
+        /// The number of logs that the slot's shard still has to prune.
         unpruned: u64,
     },
+    /// One page of deleted seq ranges.
     Deletions {
+        /// One entry per channel generation that has deletions.
         page: Vec<Deletions>,
+        /// The `from` for the next request, or `None` on the last page.
         next: Option<u64>,
     },
+    /// The result of scanning one page of channels for a user.
     Lists {
+        /// The lists that contain the user.
         lists: Vec<(ChannelKey, ListKind)>,
+        /// The `after` for the next request, or `None` on the last page.
         next: Option<ChannelKey>,
     },
+    /// The result of one step of erasing a user.
     EraseUser {
+        /// The number of devices removed. Only the first step removes devices.
         devices: u64,
+        /// The number of conversations removed in this step.
         conversations: u64,
+        /// The `after` for the next request, or `None` on the last page.
         next: Option<ChannelKey>,
     },
 }
 
 impl RetentionRequest {
+    /// Returns the slot that serves the request, given the total number of slots.
     pub fn slot(&self, slots: u16) -> SlotId {
         match self {
             Self::SetRule { scope: channel, .. } | Self::Delete(Deletion { channel, .. }) => {
@@ -66,39 +115,53 @@ impl RetentionRequest {
     }
 }
 
-/// Which messages of a channel go, of those that it has at the first step.
+/// Selects the messages to delete. Only messages that exist at the first step of the deletion can be selected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selection {
-    /// Both ends included.
+    /// A range of seqs.
     Range {
+        /// The first seq to delete (inclusive).
         from: u64,
+        /// The last seq to delete (inclusive).
         to: u64,
     },
+    /// The messages that match any of three lists.
     Explicit {
+        /// The seqs to delete.
         seqs: Vec<u64>,
+        /// The message ids to delete.
         ids: Vec<i64>,
+        /// The `client_msg_no` values of the messages to delete.
         client_msg_nos: Vec<Text>,
     },
+    /// All messages that this user sent.
     Sender(Text),
-    /// Those that have expired or are beyond the channel's rule, which is this one if it has none; but none that is still owed to anybody.
+    /// The messages that have expired or exceed the channel's retention rule. The given rule applies if the channel has
+    /// none.
+    ///
+    /// Messages that still have to be delivered to a recipient or a hook receiver are kept.
     Rule(RetentionRule),
 }
 
-/// Messages of one channel on their way out.
+/// A deletion of messages in one channel. Each step returns the updated value, which is the input of the next step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletion {
+    /// The channel, in stored form.
     pub channel: ChannelKey,
+    /// The messages to delete.
     pub selection: Selection,
-    /// They are only counted.
+    /// If `true`, the messages are counted but not deleted.
     pub dry_run: bool,
-    /// Messages so far. Those of a step whose answer was lost are not counted.
+    /// The number of messages deleted so far. It omits the messages of a step whose response was lost.
     pub count: u64,
-    /// A rule left messages alone because a receiver has not been told of them.
+    /// Whether a rule skipped messages because they have not been delivered to a hook receiver yet.
     pub blocked_by_hooks: bool,
+    /// The position at which the next step continues.
     pub progress: DeletionProgress,
 }
 
 impl Deletion {
+    /// Creates a deletion that is ready for its first step.
     #[must_use]
     pub fn new(channel: ChannelKey, selection: Selection) -> Self {
         Self {
@@ -111,47 +174,62 @@ impl Deletion {
         }
     }
 
-    /// No read that begins from now on returns what it has deleted.
+    /// Returns whether the deletion is complete. If so, no read that starts from now on returns the deleted messages.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.progress.stage == DeletionStage::Done
     }
 }
 
+/// The state that a [`Deletion`] carries from one step to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletionProgress {
+    /// The stage that the next step runs.
     pub stage: DeletionStage,
+    /// The channel's generation at the first step. The deletion ends if the generation changes.
     pub generation: u64,
-    /// The seqs that are still to be looked at, both included.
+    /// The first seq that remains to be scanned (inclusive).
     pub from: u64,
+    /// The last seq that remains to be scanned (inclusive).
     pub to: u64,
-    /// The rule that is enforced, and the seq up to which its count or its bytes keep nothing.
+    /// The rule that is being enforced. The deletion ends if the channel's rule changes.
     pub rule: RetentionRule,
+    /// All messages up to this seq exceed the rule's count limit or byte limit.
     pub cutoff_seq: u64,
-    /// The rule keeps a message below `from`; one of those will expire.
+    /// Whether the rule retains a message below `from`.
     pub retained: bool,
+    /// Whether a retained message below `from` will expire later.
     pub retained_expiring: bool,
-    /// `to` lies below all that is owed to receivers.
+    /// Whether `to` is known to be below all messages that have pending hook tasks.
     pub hook_tasks_checked: bool,
 }
 
+/// The stage of a [`Deletion`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeletionStage {
+    /// Determines the range of seqs to scan.
     #[default]
     Start,
-    /// The messages above this seq are so many, and have so many bytes.
+    /// Reads the log backward to find the seq at which the rule's count limit or byte limit is exceeded.
     Measure {
+        /// The highest seq that has not been measured yet.
         seq: u64,
+        /// The number of messages above `seq`.
         count: u64,
+        /// The payload bytes of the messages above `seq`.
         bytes: u64,
     },
-    /// A table of what is owed is gone through, behind this key without its slot and table.
+    /// Scans the tables of hook tasks and dead letters for messages that must not be deleted yet.
     HookTasks {
+        /// The index of the current table in the sequence of tables to scan.
         table: usize,
+        /// The last key that was scanned, without its slot and table prefix. Empty at the start of a table.
         after: Bytes,
     },
+    /// Reads the log page by page and deletes the selected messages.
     Scan,
-    /// A former leader of the slot may still serve reads.
+    /// Waits until no former leader of the slot can still serve reads.
     Fence,
+    /// The deletion is complete.
     Done,
 }

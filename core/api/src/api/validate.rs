@@ -1,5 +1,7 @@
-//! What can be said of a message that a back end sends, or of an event, without looking at anything stored (http-api 4.1, 4.2, 5.2, 5.3).
-//! The edge asks before a shard spends time on a request; the shard asks again, because it trusts no edge. The first fault counts.
+//! Validates message and event requests without reading stored data (http-api 4.1, 4.2, 5.2, 5.3).
+//!
+//! The HTTP layer runs these checks before a shard spends time on a request. The shard runs them again, because it does
+//! not trust its callers. Only the first error is reported.
 
 use super::hooks::HookRequest;
 use super::{ApiRequest, EventRequest, EventSync, SendRequest};
@@ -33,7 +35,7 @@ fn check_payload(payload: &[u8]) -> CheckResult {
     Ok(())
 }
 
-/// Who sends, or nobody: then it is the system.
+/// Checks a sender's uid. An empty uid is valid and means the system uid.
 fn check_sender(uid: &Text) -> CheckResult {
     if uid.is_empty() || *uid == *channel::SYSTEM_UID {
         return Ok(());
@@ -42,10 +44,10 @@ fn check_sender(uid: &Text) -> CheckResult {
 }
 
 impl ApiRequest {
-    /// Brings a request from outside into the form that shards want: what is blank is not there.
+    /// Normalizes an external request into the form that shards expect, and validates it. Blank values become absent.
     ///
     /// # Errors
-    /// No shard would take it.
+    /// Returns [`Refusal::Invalid`] if a field is invalid.
     pub fn normalize_and_check(&mut self) -> CheckResult {
         match self {
             Self::Send(send) => send.normalize_and_check(),
@@ -63,7 +65,11 @@ impl ApiRequest {
         }
     }
 
-    /// Of the names that a read only looks for. They need not be valid, but keys are made of them.
+    /// Checks the length of the names that a read looks up. The names need not be valid, but storage keys are built
+    /// from them.
+    ///
+    /// # Errors
+    /// Returns [`Refusal::Invalid`] if a name is too long.
     pub fn check_lookup_keys(&self) -> CheckResult {
         let is_too_long = |name: &Text| name.len() > limits::LINK_CHANNEL_ID_MAX;
         match self {
@@ -85,7 +91,7 @@ impl ApiRequest {
             | Self::Hooks(HookRequest::Channels { after: Some(ChannelKey { id: after, .. }), .. })
                 if is_too_long(after) =>
             {
-                invalid("after must be the `next` of the page before")
+                invalid("after must be the `next` value of the previous page")
             }
             Self::Hooks(HookRequest::Replay { channel, .. }) if is_too_long(&channel.id) => {
                 invalid("channel_id must be at most 255 bytes")
@@ -107,7 +113,7 @@ impl SendRequest {
         self.check()?;
         if had_subscribers && self.subscribers.is_empty() {
             return invalid(
-                "subscribers has only blank uids: name somebody, or leave it out to reach the whole channel",
+                "subscribers must contain at least one non-blank uid; omit it to send to the whole channel",
             );
         }
         if self.channel_id.is_empty() {
@@ -120,21 +126,25 @@ impl SendRequest {
         Ok(())
     }
 
+    /// Validates the payload, the recipients, the sender and the field lengths.
+    ///
+    /// # Errors
+    /// Returns [`Refusal::Invalid`] for the first invalid field.
     pub fn check(&self) -> CheckResult {
         check_payload(&self.payload)?;
         match (self.channel_id.is_empty(), self.subscribers.is_empty()) {
             (true, true) => return invalid("channel_id or subscribers is required"),
             (true, false) if !self.flags.sync_once() => {
-                return invalid("subscribers are sent a command: header.sync_once must be 1");
+                return invalid("header.sync_once must be 1 when sending to subscribers without a channel_id");
             }
             (true, false) if self.check => {
-                return invalid("check needs a channel_id: no client can send to subscribers");
+                return invalid("check requires a channel_id, because clients cannot send to subscribers");
             }
             (false, false) => self.check_audience()?,
             _ => {}
         }
         if self.subscribers.len() > limits::LIST_CHANGE_MAX {
-            return invalid("at most 100000 subscribers may be sent to at once");
+            return invalid("subscribers must contain at most 100000 uids");
         }
         if self.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX || self.topic.len() > limits::CHANNEL_ID_MAX {
             return invalid("client_msg_no and topic must be at most 255 bytes");
@@ -144,22 +154,25 @@ impl SendRequest {
 
     fn check_audience(&self) -> CheckResult {
         if self.flags.sync_once() {
-            return invalid("a command (sync_once) goes to channel_id or subscribers, not both");
+            return invalid("a command (sync_once) takes either channel_id or subscribers, not both");
         }
         if !kind::supports_audience(self.channel_type) {
-            return invalid("both see every message of a channel of two (channel_type 1, 11): leave subscribers out");
+            return invalid("subscribers is not supported in two-party channels (channel_type 1 or 11); omit it");
         }
         if self.check {
-            return invalid("no client can send to subscribers beside channel_id: leave out check or subscribers");
+            return invalid("check cannot be combined with subscribers; omit one of them");
         }
         if self.subscribers.len() > limits::AUDIENCE_MAX {
-            return invalid("at most 1000 subscribers may stand beside channel_id: send several messages");
+            return invalid("with channel_id, subscribers must contain at most 1000 uids; send several messages");
         }
         self.subscribers.iter().try_for_each(|uid| channel::check_uid(uid).map_err(Refusal::invalid))
     }
 }
 
-/// Of a message to each of many.
+/// Validates the fields of an [`ApiRequest::SendBatch`].
+///
+/// # Errors
+/// Returns [`Refusal::Invalid`] for the first invalid field.
 pub fn check_batch(from_uid: &Text, subscribers: &[Text], payload: &[u8]) -> CheckResult {
     if is_blank(from_uid) {
         return invalid("from_uid is required");
@@ -168,13 +181,17 @@ pub fn check_batch(from_uid: &Text, subscribers: &[Text], payload: &[u8]) -> Che
         return invalid("subscribers is required");
     }
     if subscribers.len() > limits::SEND_BATCH_MAX {
-        return invalid("at most 1000 subscribers may be sent to at once");
+        return invalid("subscribers must contain at most 1000 uids");
     }
     check_payload(payload)?;
     check_sender(from_uid)
 }
 
 impl EventRequest {
+    /// Validates the field lengths, the JSON payload and the sender.
+    ///
+    /// # Errors
+    /// Returns [`Refusal::Invalid`] for the first invalid field.
     pub fn check(&self) -> CheckResult {
         if !is_valid_name(&self.channel_id, limits::CHANNEL_ID_MAX)
             || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX)
@@ -190,19 +207,23 @@ impl EventRequest {
             return invalid("event_key and visibility must be at most 255 bytes");
         }
         if *self.event_key == *FINISH_LANE && !self.event_type.trim().eq_ignore_ascii_case("stream.finish") {
-            return invalid("the event_key __finish__ is that of stream.finish alone");
+            return invalid("event_key __finish__ is reserved for the event_type stream.finish");
         }
         if self.payload.len() > limits::EVENT_PAYLOAD_MAX || !(self.payload.is_empty() || is_json(&self.payload)) {
             return invalid("payload must be JSON of at most 256 KiB");
         }
         if parse_end_payload(&self.payload).error.len() > limits::EVENT_ERROR_MAX {
-            return invalid("the error of a payload must be at most 1 KiB");
+            return invalid("the error field of the payload must be at most 1 KiB");
         }
         check_sender(&self.from_uid)
     }
 }
 
 impl EventSync {
+    /// Validates the fields that identify the message.
+    ///
+    /// # Errors
+    /// Returns [`Refusal::Invalid`] if `channel_id` or `client_msg_no` is blank, or if `client_msg_no` is too long.
     pub fn check(&self) -> CheckResult {
         if is_blank(&self.channel_id) || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX) {
             return invalid("channel_id and client_msg_no must be 1 to 255 bytes");

@@ -1,4 +1,7 @@
-//! Who is told and who is asked (docs/guide/hooks.md). Plugins come and go, so the shell may hand in another one at any time.
+//! The hook configuration: which receivers are notified of events, and which check messages and logins
+//! (docs/guide/hooks.md).
+//!
+//! Plugins can start and stop at any time, so the runtime may replace the configuration while a shard runs.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -8,42 +11,50 @@ use wukong_base::limits;
 use wukong_proto::Text;
 use wukong_store::Record;
 
-/// See the module. By default nobody is.
+/// The feeds, interceptors and token check of a shard. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HookConfig {
-    /// Nothing becomes owed to a feed while it is not here; what was owed before waits until it is back.
+    /// The active feeds. A feed that is not listed gets no new hook tasks, and its existing tasks wait until it is
+    /// listed again.
     pub feeds: Vec<FeedConfig>,
-    /// Asked before a message is accepted, in this order.
+    /// The interceptors that check each message before it is accepted, in call order.
     pub interceptors: Vec<Interceptor>,
-    /// [`Receiver::TOKEN_CHECK`] judges logins in place of the stored tokens, and has so long for it.
+    /// If set, [`Receiver::TOKEN_CHECK`] validates logins instead of the stored tokens, with this timeout.
     pub token_check: Option<Duration>,
-    /// Stored messages gather for so long when others were told of just before; `None`: `limits::HOOK_BATCH_DELAY`.
+    /// The time for which stored messages are batched if other messages were reported just before. `None` means
+    /// `limits::HOOK_BATCH_DELAY`.
     pub batch_delay: Option<Duration>,
-    /// System accounts of the data source, sorted.
+    /// The system accounts that the data source provides, sorted.
     pub system_uids: Vec<Text>,
 }
 
 impl HookConfig {
+    /// Returns the feeds of the given kind.
     pub fn feeds_of(&self, kind: FeedKind) -> impl Iterator<Item = &FeedConfig> {
         self.feeds.iter().filter(move |f| f.feed.kind == kind)
     }
 
+    /// Returns whether any feed of the given kind is configured.
     #[must_use]
     pub fn has_feed(&self, kind: FeedKind) -> bool {
         self.feeds_of(kind).next().is_some()
     }
 }
 
-/// Some types of channels.
+/// A set of channel types.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChannelTypes {
+    /// Only the listed types.
     Only(Vec<u8>),
+    /// All types except the listed ones.
     Except(Vec<u8>),
 }
 
 impl ChannelTypes {
+    /// The set of all channel types.
     pub const ALL: Self = Self::Except(Vec::new());
 
+    /// Returns whether the set contains the channel type `kind`.
     #[must_use]
     pub fn contains(&self, kind: u8) -> bool {
         match self {
@@ -53,30 +64,36 @@ impl ChannelTypes {
     }
 }
 
-/// How one feed is served.
+/// The delivery settings and filters of one feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedConfig {
+    /// The feed's receiver and event kind.
     pub feed: Feed,
-    /// Items of one call, and calls of one shard that are under way at once.
+    /// The maximum number of items per call.
     pub batch_size: u32,
+    /// The maximum number of calls in flight per shard.
     pub concurrency: u32,
-    /// For one call.
+    /// The timeout of one call.
     pub timeout: Duration,
-    /// The longest pause after failures.
+    /// The maximum backoff between retries.
     pub max_backoff: Duration,
-    /// What fails when it is older than this becomes a dead letter.
+    /// An item that fails when it is older than this becomes a dead letter.
     pub max_retry_age: Duration,
+    /// The channel types whose messages are delivered.
     pub channel_types: ChannelTypes,
-    /// `None`: commands are told like other messages. Else only those whose payload has one of these names as its `cmd`.
+    /// The commands to deliver, matched against the `cmd` field of the payload. `None` delivers all commands like other
+    /// messages.
     pub commands: Option<Vec<Text>>,
-    /// Of `Offline`: whoever has any connection is online, not only who has a master's.
+    /// If `true`, a user with any connection counts as online. If `false`, only a master device counts. Applies to
+    /// `Offline` feeds only.
     pub any_connection: bool,
-    /// Of `Offline`: it is about these bots alone (sorted), who are not told what plugins and system accounts send.
+    /// If set, the feed reports only these bots (sorted by uid), and omits messages from plugins and system accounts.
+    /// Applies to `Offline` feeds only.
     pub bots: Option<Vec<Text>>,
 }
 
 impl FeedConfig {
-    /// As a webhook has it unless the operator says otherwise.
+    /// Creates a feed with the default settings of a webhook.
     #[must_use]
     pub fn new(to: Receiver, kind: FeedKind) -> Self {
         let (batch_size, concurrency) = match kind {
@@ -98,14 +115,14 @@ impl FeedConfig {
         }
     }
 
-    /// Whether any message of this channel may be told.
+    /// Returns whether the feed may deliver any message of this channel.
     #[must_use]
     pub fn accepts_channel(&self, key: &ChannelKey) -> bool {
         let no_commands = self.commands.as_ref().is_some_and(Vec::is_empty);
         self.channel_types.contains(key.kind) && !(no_commands && channel::base_id(&key.id).len() < key.id.len())
     }
 
-    /// Whether this message of such a channel is.
+    /// Returns whether the feed delivers this message, given that it accepts the message's channel.
     #[must_use]
     pub fn accepts_record(&self, record: &Record) -> bool {
         if record.is_imported() && self.feed.to != Receiver::SEARCH {
@@ -116,14 +133,16 @@ impl FeedConfig {
     }
 }
 
-/// Somebody who is asked before a message is accepted.
+/// A receiver that checks each message before it is accepted, and can reject it or change its payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interceptor {
+    /// The receiver to call.
     pub receiver: Receiver,
-    /// For one message. All checkers together have `limits::INTERCEPT_TIMEOUT`.
+    /// The timeout for checking one message. All interceptors together are limited to `limits::INTERCEPT_TIMEOUT`.
     pub timeout: Duration,
-    /// Where it is asked.
+    /// The channel types whose messages are checked.
     pub channel_types: ChannelTypes,
-    /// Where messages pass when it does not answer; elsewhere they are refused with SystemError.
+    /// The channel types whose messages pass if the interceptor does not respond. Other messages are then rejected with
+    /// `SystemError`.
     pub fail_open: ChannelTypes,
 }

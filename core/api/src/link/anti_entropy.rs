@@ -1,62 +1,87 @@
-//! What the members of a slot say to each other when they compare settled channels (cluster-and-raft 4.19).
+//! Messages with which the members of a slot compare their quiesced channels (cluster-and-raft 4.19).
+//!
+//! Each channel hashes to a bucket. The slot's leader first requests a checksum per bucket from a member, and then the
+//! rows of the buckets that differ.
 
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_base::limits;
 
-/// How a replica of a channel is found.
+/// The state in which a scan finds a channel's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
+    /// The replica is idle, and its whole log is known to be committed.
     Quiesced,
-    /// It was not told that everything is committed, or has forgotten.
+    /// The replica was never informed that its whole log is committed, or has lost that information.
     Dirty,
-    /// It leads, and has something to do: whoever lacks something is served already.
+    /// The replica is loading, or is a leader that is not quiesced. Normal replication already updates lagging
+    /// followers.
     Active,
 }
 
-/// A replica of a channel, as its head row says.
+/// A summary of a channel's replica, taken from its head row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaSummary {
+    /// The channel, in stored form.
     pub channel: ChannelKey,
+    /// The channel generation that the log belongs to.
     pub generation: u64,
+    /// The replica's current epoch.
     pub epoch: Epoch,
+    /// The position of the last log entry.
     pub end: Position,
+    /// The high watermark: the highest index that is known to be committed.
     pub hw: u64,
+    /// Whether the replica is quiesced, dirty or active.
     pub state: ReplicaState,
 }
 
-/// A set of buckets.
+/// A set of anti-entropy buckets, as a bitmap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Buckets(pub [u64; limits::ANTI_ENTROPY_BUCKETS / 64]);
 
 impl Buckets {
+    /// Adds a bucket to the set.
+    ///
+    /// # Panics
+    /// Panics if `bucket` is not less than `limits::ANTI_ENTROPY_BUCKETS`.
     pub fn insert(&mut self, bucket: usize) {
         self.0[bucket / 64] |= 1 << (bucket % 64);
     }
 
+    /// Returns whether the set contains a bucket.
+    ///
+    /// # Panics
+    /// Panics if `bucket` is not less than `limits::ANTI_ENTROPY_BUCKETS`.
     pub fn contains(&self, bucket: usize) -> bool {
         self.0[bucket / 64] & (1 << (bucket % 64)) != 0
     }
 
+    /// Returns whether the set contains no bucket.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// What is said about a slot.
+/// An anti-entropy request or response about one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AntiEntropyMsg {
+    /// Requests the checksums of all buckets.
     GetSums,
-    /// Buckets that are not empty, ascending, and their sums.
+    /// The non-empty buckets in ascending order, each with its checksum.
     Sums(Vec<(u16, u64)>),
-    /// Rows of channels behind this one.
+    /// Requests one page of the replica summaries in some buckets.
     GetRows {
+        /// The buckets to list.
         buckets: Buckets,
+        /// The channel after which the page starts, or `None` for the first page.
         after: Option<ChannelKey>,
     },
-    /// All of them up to this one; None: to the end. In the order of their keys.
+    /// One page of replica summaries.
     Rows {
+        /// The summaries, in key order.
         rows: Vec<ReplicaSummary>,
+        /// The last channel that the page covers, or `None` if the page reaches the end of the slot.
         upto: Option<ChannelKey>,
     },
 }

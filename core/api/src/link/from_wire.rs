@@ -1,4 +1,4 @@
-//! Items out of the protobuf messages of a frame. Total: what cannot be is an error, never a panic.
+//! Converts the protobuf messages of a frame into [`Item`]s. Invalid input returns an error and never panics.
 
 use super::{FrameError, Group, Item, Ping, anti_entropy};
 use alloc::sync::Arc;
@@ -14,7 +14,7 @@ use wukong_raft::message::{
 };
 use wukong_store::rows::Assignment;
 
-/// The two ends of the link that a frame came by.
+/// The two ends of the link on which a frame arrived.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Endpoints {
     pub from: Replica,
@@ -23,8 +23,10 @@ pub(super) struct Endpoints {
 }
 
 impl Endpoints {
+    /// Converts one protobuf item.
+    ///
     /// # Errors
-    /// A kind that is unknown here, or a value that cannot be.
+    /// Returns an error if the item has an unknown kind or an invalid value.
     pub fn item(&self, item: p::Item) -> Result<Item, FrameError> {
         Ok(match item.kind.ok_or(FrameError::Version)? {
             ItemKind::Group(g) => self.group(g)?,
@@ -72,7 +74,7 @@ impl Endpoints {
         Ok(Item::Group { group, envelope: Envelope { to, ..self.envelope(Epoch(g.epoch), message) } })
     }
 
-    /// A message from the one end to the other.
+    /// Wraps a Raft message in an envelope from `self.from` to `self.to`.
     pub const fn envelope(&self, epoch: Epoch, message: Message) -> Envelope {
         Envelope { from: self.from, to: self.to, from_incarnation: self.from_incarnation, epoch, message }
     }

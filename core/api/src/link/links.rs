@@ -1,4 +1,4 @@
-//! The links of a shard to all other nodes.
+//! Manages one shard's Raft links to all other nodes: link state, backpressure, and the validation of incoming frames.
 
 use super::from_wire::Endpoints;
 use super::raft_link::{LinkBroken, LinkRoute, LocalEndpoint, RaftLink};
@@ -12,14 +12,14 @@ use wukong_base::time::Instant;
 use wukong_proto::peer::{Frame, decode_frame};
 use wukong_raft::config::Replica;
 
-/// A process of another node.
+/// The last known process of another node, and the links to its shards.
 #[derive(Clone, Debug)]
 struct Peer {
     process: PeerProcess,
     up: bool,
-    /// Rises with each link to it.
+    /// The session number, incremented for each new link to this peer.
     session: u64,
-    /// By its shard. With equal counts of shards there is one.
+    /// The links by remote shard. There is only one if both nodes have the same number of shards.
     links: BTreeMap<u8, RaftLink>,
 }
 
@@ -28,7 +28,7 @@ impl Peer {
         Replica { node: self.process.node, store: self.process.store }
     }
 
-    /// The link is over. What waits is lost, and counted.
+    /// Marks the link as down. Queued items are dropped and counted.
     fn close(&mut self, counters: &mut LinkCounters) {
         self.up = false;
         for link in self.links.values_mut() {
@@ -38,29 +38,31 @@ impl Peer {
     }
 }
 
-/// See the module above.
+/// The Raft links from one shard to all other nodes.
+///
+/// [`Self::send`] queues items, [`Self::flush`] packs them into frames, and [`Self::receive`] unpacks incoming frames.
 #[derive(Clone, Debug)]
 pub struct Links {
     local: LocalEndpoint,
     shards: u8,
     peers: BTreeMap<NodeId, Peer>,
-    /// Links that cannot go on.
+    /// The nodes whose links the next flush must reset.
     broken: Vec<NodeId>,
-    /// Something was queued, or credited.
+    /// Whether a flush may have work to do, because items were queued or credit arrived.
     dirty: bool,
-    /// Nodes for which so much data waits that no more of it is to be made.
+    /// The nodes with so much queued data that replication to them is paused.
     full_peers: Vec<NodeId>,
-    /// Bytes that make a node full.
+    /// The bytes of queued data at which a node is added to `full_peers`.
     pause_bytes: usize,
-    /// One of them is not full any more.
+    /// Whether a node was removed from `full_peers` since the last `take_drained`.
     drained: bool,
-    /// Frames are cut from it.
+    /// The shared buffer from which outgoing frames are split off.
     buf: BytesMut,
     counters: LinkCounters,
 }
 
 impl Links {
-    /// The links of the shard `shard` of `shards`, of the process `incarnation` of the store `me`.
+    /// Creates the links of shard `shard` out of `shards`, for the process that `local` and `incarnation` identify.
     #[must_use]
     pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
         Self {
@@ -77,24 +79,26 @@ impl Links {
         }
     }
 
+    /// Returns the counters of all links of this shard.
     #[must_use]
     pub const fn counters(&self) -> &LinkCounters {
         &self.counters
     }
 
-    /// The process that a link to the node is open to.
+    /// Returns the node's process, or `None` if no link to the node is open.
     #[must_use]
     pub fn process(&self, node: NodeId) -> Option<&PeerProcess> {
         self.peers.get(&node).filter(|p| p.up).map(|p| &p.process)
     }
 
-    /// All processes that links are open to, by node.
+    /// Returns all processes to which a link is open, in node order.
     pub fn processes(&self) -> impl Iterator<Item = &PeerProcess> {
         self.peers.values().filter(|p| p.up).map(|p| &p.process)
     }
 
-    /// A link is open. What was sent on an older one counts as lost. An older process of a store that a newer one is known of
-    /// is ignored.
+    /// Handles a newly opened link. Items that were sent on an earlier link count as lost.
+    ///
+    /// The call is ignored if a newer incarnation of the same store is already known.
     pub fn on_link_up(&mut self, process: PeerProcess) {
         let Some(peer) = self.peers.get_mut(&process.node) else {
             let peer = Peer { process, up: true, session: 1, links: BTreeMap::new() };
@@ -116,7 +120,7 @@ impl Links {
         self.update_drained();
     }
 
-    /// The link to that process is closed. One to another process of the node is not touched.
+    /// Handles a closed link. A link to a different incarnation of the node is not affected.
     pub fn on_link_down(&mut self, node: NodeId, incarnation: Incarnation) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.up
@@ -127,7 +131,8 @@ impl Links {
         }
     }
 
-    /// Queues an item for the shard of `to` that owns `slot`. Without a link it is dropped, which is legal for every item.
+    /// Queues an item for the shard of node `to` that owns `slot`. If there is no link, the item is dropped, which is
+    /// safe for every item.
     pub fn send(&mut self, to: NodeId, slot: SlotId, item: Item) {
         let Some(peer) = self.peers.get_mut(&to).filter(|p| p.up) else {
             self.counters.dropped_not_up += 1;
@@ -154,23 +159,24 @@ impl Links {
         }
     }
 
-    /// Bytes of data waiting for a peer that make it full.
+    /// Sets the bytes of queued data at which a peer counts as full (see [`Self::full_peers`]).
     #[must_use]
     pub fn with_pause_bytes(self, bytes: usize) -> Self {
         Self { pause_bytes: bytes, ..self }
     }
 
-    /// Nodes that groups give no data for the time being.
+    /// Returns the nodes with so much queued data that Raft groups must pause sending entries to them.
     #[must_use]
     pub fn full_peers(&self) -> &[NodeId] {
         &self.full_peers
     }
 
-    /// True once after one of them took what waited: groups that paused go on.
+    /// Returns `true` once after a full peer has drained. Paused Raft groups can then resume.
     pub fn take_drained(&mut self) -> bool {
         core::mem::take(&mut self.drained)
     }
 
+    /// Removes the peers from `full_peers` that are down or whose queues are below half of `pause_bytes`.
     fn update_drained(&mut self) {
         let Self { full_peers, pause_bytes, peers, drained, .. } = self;
         let before = full_peers.len();
@@ -179,7 +185,9 @@ impl Links {
         *drained |= full_peers.len() < before;
     }
 
-    /// End of a step: at most one frame for each (peer, class, shard of the peer), as far as credit allows.
+    /// Appends the frames and resets that are due to `out`. The shard calls this at the end of each step.
+    ///
+    /// Emits at most one frame per peer, class and remote shard, as far as credit allows.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         if !self.dirty && now < self.deadline() {
             return;
@@ -203,7 +211,7 @@ impl Links {
         }
     }
 
-    /// When [`Self::flush`] has something to do though nothing happened; `Instant(0)`: at once.
+    /// Returns the time at which [`Self::flush`] must run even without new input. `Instant(0)` means immediately.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if self.dirty {
@@ -213,11 +221,13 @@ impl Links {
         links.map(RaftLink::deadline).min().unwrap_or(Instant::NEVER)
     }
 
-    /// What a frame holds is added to `into`, in the order in which it was sent; nothing, if the frame is not for this process or
-    /// is stale, which is counted.
+    /// Decodes a frame and appends its items to `items`, keeping the order within each group.
+    ///
+    /// A frame that is stale or not addressed to this process is counted and ignored.
     ///
     /// # Errors
-    /// It cannot be decoded, or holds what is unknown here. The link is reset by the next [`Self::flush`].
+    /// Returns an error if the frame cannot be decoded or contains an unknown kind. The next [`Self::flush`] then
+    /// resets the link.
     pub fn receive(
         &mut self,
         node: NodeId,
@@ -243,7 +253,7 @@ impl Links {
         result
     }
 
-    /// For a planted bug: no peer hears how much of its snapshots has arrived.
+    /// Stops reporting received snapshot bytes to peers. Only a mutant (a deliberate bug for testing) calls this.
     pub fn withhold_bulk_credit(&mut self) {
         self.peers.values_mut().flat_map(|p| p.links.values_mut()).for_each(RaftLink::withhold_bulk_credit);
     }
@@ -290,6 +300,7 @@ impl Links {
         Ok(())
     }
 
+    /// Returns whether the frame is from `node` and is addressed to this cluster, process and shard. Counts it if not.
     fn check_addressing(&mut self, node: NodeId, frame: &Frame) -> bool {
         let head = &frame.head;
         let cluster = u128::from(head.cluster_high) << 64 | u128::from(head.cluster_low);
@@ -305,7 +316,7 @@ impl Links {
         addressed_here
     }
 
-    /// Slot groups that live in another shard here.
+    /// Removes the items from index `from` on whose slot belongs to another shard of this node.
     fn drop_misrouted(&mut self, from: usize, items: &mut Vec<Item>) {
         let (shard, shards) = (self.local.shard, self.shards);
         let is_misrouted =
@@ -321,7 +332,7 @@ impl Links {
     }
 }
 
-/// Whether an item says of itself that it goes from this process to that node.
+/// Returns whether the addresses inside the item match this process as the sender and `to` as the receiver.
 fn has_valid_endpoints(local: &LocalEndpoint, to: NodeId, item: &Item) -> bool {
     match item {
         Item::Group { envelope, .. } => {

@@ -1,8 +1,9 @@
-//! Links between nodes: what the replication groups of a shard say to a peer is packed into frames, and unpacked there
+//! Links between nodes: packs the messages of a shard's Raft groups into frames, and unpacks them on the peer
 //! (cluster-and-raft 4.20, 4.21, 4.26).
 //!
-//! [`Links`] is the machine of a shard. Nothing here is reliable, and nothing has to be: a link delivers each item at most once,
-//! and in order within a group and class, or not at all; replication repeats what matters. [`mail`] is the one class that loses nothing.
+//! Each shard has one [`Links`] state machine. It delivers each item at most once, and in order within a group and
+//! class. Items may be lost, because Raft resends what it needs. Shard messages need reliable delivery and use
+//! [`shard_msg`] instead.
 
 pub mod anti_entropy;
 mod from_wire;
@@ -24,68 +25,89 @@ use wukong_raft::group::Report;
 use wukong_raft::message::{Envelope, Item as LogItem, Message};
 use wukong_store::rows::Assignment;
 
-/// Name of a replication group among nodes.
+/// Identifies a Raft group across nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
+    /// The group that replicates a slot.
     Slot(SlotId),
-    /// A channel made anew has another generation, and is another group.
+    /// The group that replicates a channel.
     Channel {
+        /// The channel, in stored form.
         channel: ChannelKey,
+        /// The channel's generation. A channel that is deleted and recreated gets a new generation and is a different
+        /// group.
         generation: u64,
     },
 }
 
-/// One thing said to a shard of a peer.
+/// One message for a shard of another node, sent over a Raft link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
+    /// A Raft message between two replicas of a group.
     Group {
+        /// The group that the message belongs to.
         group: Group,
+        /// The message with its sender, receiver and epoch.
         envelope: Envelope,
     },
-    /// Slot leader to a replica of a channel: what is committed about it. The generation is the assignment's.
+    /// A channel's committed assignment, sent by the slot leader to a replica of the channel.
     Assign {
+        /// The channel, in stored form.
         channel: ChannelKey,
+        /// The channel's generation, epoch, leader and members.
         assignment: Arc<Assignment>,
     },
-    /// Slot leader to a channel's leader: give way to `target`.
+    /// A request from the slot leader to a channel's leader to hand over its leadership.
     Handover {
+        /// The channel, in stored form.
         channel: ChannelKey,
+        /// The channel's generation.
         generation: u64,
+        /// The replica that is to become the leader.
         target: Replica,
     },
-    /// A channel's leader to whoever leads the slot.
+    /// A report from a channel's leader to the slot leader.
     Report {
+        /// The channel, in stored form.
         channel: ChannelKey,
+        /// The channel's generation.
         generation: u64,
+        /// The reporting replica.
         from: Replica,
+        /// The reported event.
         report: Report,
     },
-    /// Between the leader of a slot and a member: their settled channels are compared.
+    /// A message between a slot's leader and another member, which compare their quiesced channels.
     AntiEntropy {
+        /// The slot that is being compared.
         slot: SlotId,
+        /// The sending replica.
         from: Replica,
-        /// Number of the comparison, given by the slot's leader.
+        /// The id of the comparison, assigned by the slot's leader.
         scan: u64,
+        /// The request or response.
         msg: anti_entropy::AntiEntropyMsg,
     },
+    /// A liveness report from the sending process.
     Ping(Ping),
 }
 
-/// How a process fares. Which process it is the frame says.
+/// A liveness report from a process. The frame's header identifies the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ping {
-    /// The sender's calendar clock, milliseconds.
+    /// The sender's wall clock, in Unix milliseconds.
     pub clock_ms: u64,
+    /// The sender's load. Receivers currently ignore it.
     pub load: u32,
-    /// Rises as long as the sender's shards make progress.
+    /// A counter that increases as long as the sender's shards make progress.
     pub progress: u64,
 }
 
-/// The newest version of items that is spoken here (4.26).
+/// The newest wire version that this build supports (cluster-and-raft 4.26).
 pub const WIRE_VERSION: u16 = wukong_proto::hello::WIRE_VERSION_MAX;
 
 impl Item {
-    /// The class that it travels by.
+    /// Returns the link class (stream) that carries this item.
     #[must_use]
     pub fn class(&self) -> LinkClass {
         match self {
@@ -99,7 +121,7 @@ impl Item {
         }
     }
 
-    /// The version since which it exists: a link that speaks an older one does not carry it.
+    /// Returns the wire version that introduced this item. A link with an older version does not carry it.
     #[must_use]
     pub const fn wire_version(&self) -> u16 {
         match self {
@@ -112,7 +134,7 @@ impl Item {
         }
     }
 
-    /// About how many bytes it takes.
+    /// Returns the approximate encoded size in bytes.
     #[must_use]
     pub fn estimated_size(&self) -> usize {
         const BASE_BYTES: usize = 64;
@@ -147,57 +169,78 @@ fn assignment_size(a: &Assignment) -> usize {
     64 + 24 * (a.voters.len() + a.voters_out.len() + a.learners.len())
 }
 
-/// What leaves [`Links`].
+/// An action that a link state machine requests from the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// A frame for a shard of `to`; the shard is in its header.
-    Frame { to: NodeId, class: LinkClass, frame: Bytes },
-    /// The link to this process is of no use: close it and open another one.
-    Reset { node: NodeId, incarnation: Incarnation },
+    /// Sends a frame to another node.
+    Frame {
+        /// The receiving node. The frame's header names the shard.
+        to: NodeId,
+        /// The stream of the link that carries the frame.
+        class: LinkClass,
+        /// The encoded frame.
+        frame: Bytes,
+    },
+    /// Closes a broken link and opens a new one.
+    Reset {
+        /// The node at the other end of the link.
+        node: NodeId,
+        /// The incarnation of that node's process.
+        incarnation: Incarnation,
+    },
 }
 
 counters! {
-    /// What the links of a shard did since it started.
+    /// Counters for a shard's Raft links, since the shard started.
     LinkCounters:
+    /// Frames sent.
     frames_out,
+    /// Frames received, including dropped ones.
     frames_in,
+    /// Bytes of frames sent.
     bytes_out,
+    /// Bytes of frames received.
     bytes_in,
-    /// Rows of packs included; the same for `items_in`.
+    /// Items sent, including packed heartbeats and fetches.
     items_out,
+    /// Items received, including packed heartbeats and fetches.
     items_in,
-    /// Beats and fetches that went as rows of a pack.
+    /// Heartbeats and fetches that were sent as rows of a pack.
     rows_packed,
-    /// Packs received that referred to a list which is here.
+    /// Received packs that referred to a cached row list.
     digests_hit,
+    /// Received packs that were dropped because their row list was not cached.
     digests_missed,
+    /// Row lists that were sent for the peer to cache.
     lists_offered,
-    /// Times at which a class began to wait for credit.
+    /// Times that a class started to wait for credit.
     credit_waits,
-    /// So much data waited for a peer that groups stopped making more.
+    /// Times that replication to a peer was paused because too much data was queued.
     data_pauses,
+    /// Link resets that this shard requested.
     resets,
-    /// Items not sent: there is no link to the node.
+    /// Items dropped because no link to the node was open.
     dropped_not_up,
-    /// Of a version that the link does not speak.
+    /// Items dropped because the link's wire version does not support them.
     dropped_version,
-    /// Not from this process, or not to that node.
+    /// Items dropped because their sender was not this process, or their receiver was not the target node.
     dropped_foreign,
+    /// Items dropped because they exceeded the size limit.
     dropped_too_large,
-    /// The oldest of a full queue.
+    /// Items dropped from the front of a full queue.
     dropped_full,
-    /// They waited when the link ended.
+    /// Items dropped because they were still queued when the link closed.
     dropped_reset,
-    /// Frames not read: of another cluster.
+    /// Frames dropped because they came from another cluster.
     frames_other_cluster,
-    /// For another process or shard than this.
+    /// Frames that were addressed to another process or shard, or that held items for another shard.
     frames_misrouted,
-    /// From a process that is over.
+    /// Frames dropped because they came from a previous incarnation of the peer.
     frames_old_sender,
-    /// From a process that no link is open to.
+    /// Frames dropped because no link to their sender was open.
     frames_not_up,
-    /// Of an older link, repeated, or overtaken.
+    /// Frames dropped because they belonged to an earlier link, were duplicates, or arrived out of order.
     frames_stale,
-    /// They cannot be decoded, or hold what is unknown here: the link is reset.
+    /// Frames that could not be decoded or contained an unknown kind. Such a frame resets the link.
     frames_refused,
 }

@@ -1,9 +1,12 @@
-//! Beats and fetches of many slot groups in a few bytes (cluster-and-raft 4.20).
+//! Delta compression for the heartbeats and fetches of many slot groups (cluster-and-raft 4.20).
 //!
-//! What idle groups say differs from what they said before only by counters that rise together. The sender offers a list of rows
-//! now and then; the receiver keeps it under its digest and says so. From then on a pack names the digest, how far the counters
-//! of all rows advanced, which rows of the list it speaks of, and the rows that differ. The digest covers every field, so a pack
-//! is expanded to exactly what was packed, or not at all: the receiver says which digest it missed, and is offered a new list.
+//! Each heartbeat or fetch is a *row*, and the rows of one step are sent together as a *pack*. The rows of idle groups
+//! differ from earlier rows only in counters that advance together. The sender therefore occasionally offers a full
+//! list of rows, which the receiver caches under its digest and acknowledges. Later packs contain only the digest, the
+//! common advance of the counters, a bitmap of the list's rows that are present, and any rows that differ.
+//!
+//! The digest covers every field, so a pack either expands to exactly the original rows or is dropped. If the receiver
+//! does not have the list, it reports the missed digest and the sender offers a new list.
 
 use super::{FrameError, LinkCounters};
 use alloc::vec::Vec;
@@ -12,7 +15,8 @@ use wukong_base::ids::{Epoch, Position, SlotId};
 use wukong_proto::peer as p;
 use wukong_raft::message::{Fetch, Message};
 
-/// What a slot group's beat or fetch says. A beat has no positions, no flags and no `beat`.
+/// The fields of one slot group's heartbeat or fetch. A heartbeat leaves `heartbeat`, the positions and the flags at
+/// zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Row {
     pub slot: SlotId,
@@ -26,7 +30,7 @@ pub(super) struct Row {
     pub corrupt: bool,
 }
 
-/// How far the counters of a row advanced: `seq` and `beat`.
+/// The increase of a row's counters, as (`seq`, `heartbeat`).
 type Advance = (u64, u64);
 
 impl Row {
@@ -65,7 +69,7 @@ impl Row {
         })
     }
 
-    /// How far it is ahead of `base`, when it differs by counters only.
+    /// Returns how far the counters have advanced since `base`, or `None` if they decreased or another field differs.
     fn advance_since(&self, base: &Self) -> Option<Advance> {
         let advance = (self.seq.checked_sub(base.seq)?, self.heartbeat.checked_sub(base.heartbeat)?);
         (Self { seq: base.seq, heartbeat: base.heartbeat, ..*self } == *base).then_some(advance)
@@ -108,7 +112,7 @@ impl Row {
     }
 }
 
-/// Rows under the digest of all their fields; 0: there is no list.
+/// A list of rows with the digest of all their fields. A digest of 0 means that there is no list.
 #[derive(Clone, Debug, Default)]
 struct RowList {
     rows: Vec<Row>,
@@ -135,30 +139,30 @@ impl RowList {
     }
 }
 
-/// About how many bytes a row takes. Only a measure of when a new list pays.
+/// The approximate encoded size of a row. It is used only to decide whether a new list saves bytes.
 const ROW_BYTES: usize = 16;
-/// An offered list that was not acknowledged after so many packs is taken for lost.
+/// The number of packs after which an unacknowledged list is considered lost.
 const OFFER_RETRY_PACKS: u32 = 16;
 
-/// The sender's side, for beats or for fetches to one shard of a peer.
+/// The sender's state for either heartbeats or fetches to one remote shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Packer {
-    /// To be said at the end of this step, ascending by slot, one for each at most.
+    /// The rows to send at the end of this step, sorted by slot, with at most one per slot.
     pending: Vec<Row>,
-    /// What was said last of each slot, and whether that was since the last offer. Ascending by slot.
+    /// The last row sent for each slot, and whether it was sent since the last offer. Sorted by slot.
     latest: Vec<(Row, bool)>,
-    /// The peer keeps it.
+    /// The list that the peer has acknowledged.
     base: RowList,
-    /// The peer may keep it.
+    /// The list that was offered and is not acknowledged yet.
     offered: RowList,
-    /// Packs since the offer.
+    /// The number of packs sent since the last offer.
     packs_since_offer: u32,
-    /// Bytes spent since the last list on what it did not cover.
+    /// The bytes spent since the last list on rows that the list did not cover.
     uncovered_bytes: usize,
 }
 
 impl Packer {
-    /// A row for this step. False: there is no room for it.
+    /// Adds a row to the next pack. Returns `false` if the pack is full or already has a row for the slot.
     pub fn add(&mut self, row: Row) -> bool {
         match self.pending.binary_search_by_key(&row.slot, |r| r.slot) {
             Err(at) if self.pending.len() < p::PACK_ROWS_MAX => {
@@ -169,7 +173,7 @@ impl Packer {
         }
     }
 
-    /// Takes back the row of a slot: something else of that group is to follow it.
+    /// Removes and returns a slot's pending row, so that it can be queued before a later message of the same group.
     pub fn take(&mut self, slot: SlotId) -> Option<Row> {
         let at = self.pending.binary_search_by_key(&slot, |r| r.slot).ok()?;
         Some(self.pending.remove(at))
@@ -183,7 +187,7 @@ impl Packer {
         self.pending.len()
     }
 
-    /// The peer keeps the list with this digest.
+    /// Handles the peer's report that it has cached the list with this digest.
     pub fn on_digest_acked(&mut self, digest: u64) {
         if digest != 0 && digest == self.offered.digest {
             core::mem::swap(&mut self.base, &mut self.offered);
@@ -192,7 +196,7 @@ impl Packer {
         }
     }
 
-    /// The peer does not have the list with this digest.
+    /// Handles the peer's report that it does not have the list with this digest.
     pub fn on_digest_missed(&mut self, digest: u64) {
         if digest != 0 && digest == self.base.digest {
             self.base.clear();
@@ -200,7 +204,7 @@ impl Packer {
         }
     }
 
-    /// What says everything that is due.
+    /// Drains the pending rows into a pack: a new list, a delta against the base list, or plain rows.
     pub fn pack(&mut self, counters: &mut LinkCounters) -> p::Pack {
         self.record_latest();
         let advance = self.common_advance();
@@ -237,7 +241,7 @@ impl Packer {
         }
     }
 
-    /// The rows that are due, each with the row of its slot in the base.
+    /// Returns each pending row together with its slot's index and row in the base list.
     fn zip_with_base(&self) -> impl Iterator<Item = (usize, &Row, Option<&Row>)> {
         let mut at = 0;
         self.pending.iter().map(move |row| {
@@ -246,7 +250,7 @@ impl Packer {
         })
     }
 
-    /// The advance that most rows made, if any did (Boyer and Moore: the only one that can have a majority).
+    /// Returns the advance that a majority of the rows share, if there is a majority (Boyer-Moore majority vote).
     fn common_advance(&self) -> Advance {
         let (mut advance, mut votes) = ((0, 0), 0_u32);
         for (_, row, base) in self.zip_with_base() {
@@ -259,12 +263,13 @@ impl Packer {
         advance
     }
 
-    /// How many of the rows that are due follow from the base.
+    /// Returns the number of pending rows that can be derived from the base list and `advance`.
     fn count_covered(&self, advance: Advance) -> usize {
         self.zip_with_base().filter(|(_, row, base)| base.and_then(|b| row.advance_since(b)) == Some(advance)).count()
     }
 
-    /// A new list for the peer to keep: all that was said since the last one. What is due is part of it.
+    /// Builds a pack that offers a new list. The list has the latest row of each slot that sent one since the last
+    /// offer, including the pending rows.
     fn offer(&mut self) -> p::Pack {
         self.latest.retain(|(_, fresh)| *fresh);
         self.offered.rows.clear();
@@ -306,31 +311,31 @@ impl Packer {
     }
 }
 
-/// A bit for each of `count` rows, set at these places.
+/// Returns a bitmap of `count` bits in which the given indices are set.
 fn bits(count: usize, set: impl Iterator<Item = usize>) -> Bytes {
     let mut bits = alloc::vec![0_u8; count.div_ceil(8)];
     set.for_each(|at| bits[at / 8] |= 1 << (at % 8));
     Bytes::from(bits)
 }
 
-/// The receiver's side.
+/// The receiver's state for either heartbeats or fetches from one remote shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unpacker {
-    /// The list that packs refer to.
+    /// The list that incoming packs refer to.
     current: RowList,
-    /// The list that was offered last, until a pack refers to it.
+    /// The most recently offered list. It becomes `current` when a pack first refers to it.
     next: RowList,
-    /// Digest to acknowledge, as long as no pack refers to it.
+    /// The digest to acknowledge until a pack refers to it, or 0.
     pub acked_digest: u64,
-    /// Digest to complain about.
+    /// The digest to report as missing, or 0.
     pub missed_digest: u64,
 }
 
 impl Unpacker {
-    /// The rows that a pack says, in order. None of them, if the pack refers to a list that is not here.
+    /// Calls `emit` for each row of a pack. Emits nothing if the pack refers to a list that is not cached.
     ///
     /// # Errors
-    /// A pack that nobody would write.
+    /// Returns [`FrameError::Malformed`] if the pack is invalid.
     pub fn unpack(
         &mut self,
         pack: &p::Pack,
@@ -373,7 +378,7 @@ impl Unpacker {
         Ok(())
     }
 
-    /// Makes the list with this digest the current one.
+    /// Makes the list with this digest the current list. Returns `false` if that list is not cached.
     fn select_list(&mut self, digest: u64) -> bool {
         if self.next.digest == digest {
             core::mem::swap(&mut self.current, &mut self.next);
@@ -386,12 +391,12 @@ impl Unpacker {
     }
 }
 
-/// Whether a bitmap fits `count` rows.
+/// Checks that a bitmap is empty or has the right length for `count` rows.
 fn check_bitmap(bits: &Bytes, count: usize) -> Result<(), FrameError> {
     if bits.is_empty() || bits.len() == count.div_ceil(8) { Ok(()) } else { Err(FrameError::Malformed) }
 }
 
-/// The rows whose bit is set; all, if there are no bits.
+/// Returns the rows whose bit is set, with their indices. An empty bitmap selects all rows.
 fn present_rows<'a>(bits: &'a Bytes, rows: &'a [Row]) -> impl Iterator<Item = (usize, &'a Row)> {
     rows.iter().enumerate().filter(|(i, _)| bits.is_empty() || bits[i / 8] & (1 << (i % 8)) != 0)
 }

@@ -1,4 +1,9 @@
-//! What one shard of this node and one shard of a peer have between them: queues, credit, sessions (cluster-and-raft 4.20, 4.21).
+//! The Raft link between one local shard and one remote shard: queues, credit-based flow control and sessions
+//! (cluster-and-raft 4.20, 4.21).
+//!
+//! Each class (control, data, bulk) has its own queue and window. Every frame header reports the bytes received, which
+//! returns credit to the peer. A session lasts for one connection between the nodes; frames of older sessions are
+//! ignored.
 
 use super::from_wire::Endpoints;
 use super::pack::{Packer, Row, Unpacker};
@@ -14,10 +19,10 @@ use wukong_proto::peer::Element;
 use wukong_raft::config::Replica;
 use wukong_raft::message::Message;
 
-/// More than the header of a frame and its packs in the steady state.
+/// An upper bound on the size of a frame's header and packs in the steady state, in bytes.
 const FRAME_OVERHEAD: usize = 512;
 
-/// What all frames of a shard have in common.
+/// The sender fields that all frames of a shard have in common.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalEndpoint {
     pub replica: Replica,
@@ -26,13 +31,13 @@ pub(super) struct LocalEndpoint {
     pub shard: ShardId,
 }
 
-/// Where the frames of a circuit go.
+/// The addressing information for the frames of one [`RaftLink`].
 #[derive(Clone, Copy)]
 pub(super) struct LinkRoute<'a> {
     pub local: &'a LocalEndpoint,
     pub peer: &'a PeerProcess,
     pub shard: ShardId,
-    /// Counts my links to the peer.
+    /// The local session number, incremented for each new link to the peer.
     pub session: u64,
 }
 
@@ -42,16 +47,17 @@ impl LinkRoute<'_> {
     }
 }
 
-/// Whether there was credit for what waits.
+/// Whether there was enough credit for the queued items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CreditCheck {
-    /// For as much as one frame takes.
+    /// There was enough credit for everything that fits in one frame.
     Sufficient,
-    /// No: for less than so many bytes there is no use in trying again. 0: not known.
+    /// Credit ran out. Retrying is useless with less than this many bytes of credit. 0 means that the amount is
+    /// unknown.
     Needs(u64),
 }
 
-/// The link is of no use any more.
+/// The link is unusable and must be reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkBroken;
 
@@ -59,7 +65,9 @@ const fn window(class: LinkClass) -> u64 {
     [limits::LINK_CONTROL_WINDOW, limits::LINK_DATA_WINDOW, limits::LINK_BULK_WINDOW][class as usize] as u64
 }
 
-/// Bytes received that the peer is told of at the latest: half a window, and so soon that the largest item always finds credit.
+/// Returns the number of received bytes after which a report to the peer is due.
+///
+/// This is at most half a window, and small enough that the peer always regains credit for the largest item.
 const fn unreported_bytes_max(class: LinkClass) -> u64 {
     let half = window(class) / 2;
     let spare = window(class) - (limits::LINK_ITEM_MAX + FRAME_OVERHEAD) as u64;
@@ -70,21 +78,21 @@ const fn queue_max(class: LinkClass) -> usize {
     [limits::LINK_CONTROL_QUEUE_MAX, limits::LINK_DATA_QUEUE_MAX, limits::LINK_BULK_QUEUE_MAX][class as usize]
 }
 
-/// What is on its way out in one class.
+/// The sending state of one class.
 #[derive(Clone, Debug)]
 struct Outgoing {
     queue: VecDeque<Item>,
-    /// Estimated bytes of the queue.
+    /// The estimated size of `queue` in bytes.
     queued_bytes: usize,
-    /// Frames sent.
+    /// The number of frames sent.
     seq: u64,
-    /// Bytes sent that count against the window.
+    /// The total bytes sent that count against the window.
     sent: u64,
-    /// How many of them arrived.
+    /// The part of `sent` that the peer has acknowledged.
     acked: u64,
-    /// Bytes that the next frame needs at least, as far as it is known that there is no credit for them.
+    /// The minimum credit that the next frame needs, in bytes. 0 unless an attempt ran out of credit.
     credit_needed: u64,
-    /// Since when it waits for credit without getting any; NEVER when it does not.
+    /// The time since which the class has waited without receiving credit, or `Instant::NEVER` if it is not waiting.
     blocked_since: Instant,
 }
 
@@ -101,7 +109,7 @@ impl Outgoing {
         }
     }
 
-    /// Bytes that may be sent now.
+    /// Returns the number of bytes that may be sent now.
     const fn credit(&self, class: LinkClass) -> u64 {
         window(class).saturating_sub(self.sent - self.acked)
     }
@@ -121,7 +129,7 @@ impl Outgoing {
         }
     }
 
-    /// Whether a frame is worth trying: there is credit for what it needs at least.
+    /// Returns whether the credit may suffice for the next frame. If not, marks the class as waiting for credit.
     fn check_credit(&mut self, now: Instant, class: LinkClass, counters: &mut LinkCounters) -> bool {
         let credit_needed = self.credit_needed.max(1);
         if self.credit(class) < credit_needed {
@@ -131,29 +139,29 @@ impl Outgoing {
     }
 }
 
-/// What came in in one class, in the peer's session.
+/// The receiving state of one class in the peer's current session.
 #[derive(Clone, Copy, Debug, Default)]
 struct Incoming {
-    /// Newest frame.
+    /// The sequence number of the newest frame.
     seq: u64,
-    /// Bytes that count against the peer's window.
+    /// The total bytes received that count against the peer's window.
     received: u64,
-    /// How many of them the peer was told.
+    /// The part of `received` that has been reported to the peer.
     reported: u64,
 }
 
-/// See the module.
+/// Both directions of the Raft link between one local shard and one remote shard.
 #[derive(Clone, Debug)]
 pub(super) struct RaftLink {
     out: [Outgoing; 3],
     heartbeats: Packer,
     fetches: Packer,
-    /// The peer's session; 0: nothing came yet.
+    /// The peer's session number, or 0 if no frame has arrived yet.
     peer_session: u64,
     incoming: [Incoming; 3],
     heartbeats_in: Unpacker,
     fetches_in: Unpacker,
-    /// A frame is due, even an empty one.
+    /// Whether a control frame must be sent, even an empty one, to report received bytes or a missed digest.
     report_due: bool,
 }
 
@@ -171,29 +179,31 @@ impl RaftLink {
         }
     }
 
-    /// A new session of mine: nothing that was sent is relied on. What the peer sent stays known.
+    /// Resets the sending state for a new local session. The receiving state is kept.
     pub fn restart(&mut self) {
         self.out = [Outgoing::new(), Outgoing::new(), Outgoing::new()];
         self.heartbeats = Packer::default();
         self.fetches = Packer::default();
     }
 
-    /// Bytes of data that wait.
+    /// Returns the estimated bytes queued in the data class.
     pub const fn queued_data_bytes(&self) -> usize {
         self.out[LinkClass::Data as usize].queued_bytes
     }
 
-    /// Items that wait.
+    /// Returns the number of queued items in all classes, including pending rows.
     pub fn queued_items(&self) -> usize {
         self.out.iter().map(|o| o.queue.len()).sum::<usize>() + self.heartbeats.len() + self.fetches.len()
     }
 
+    /// Queues an item. The heartbeats and fetches of slot groups become rows of a pack where possible.
     pub fn push(&mut self, route: LinkRoute<'_>, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
         let class = item.class();
         if class == LinkClass::Control
             && let Item::Group { group: Group::Slot(slot), envelope } = &item
         {
-            // Rows leave after the items of a frame: what is said later of the same group must not overtake them.
+            // A frame's rows are delivered after its items. Queue the group's pending rows first, so that this later
+            // message does not overtake them.
             self.move_rows_to_queue(route, *slot);
             let epoch = envelope.epoch;
             let packed = envelope.to == route.replica()
@@ -225,6 +235,8 @@ impl RaftLink {
         }
     }
 
+    /// Appends an item to the queue of its class. A full control queue breaks the link; other full queues drop their
+    /// oldest items.
     fn enqueue(&mut self, class: LinkClass, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
         let out = &mut self.out[class as usize];
         out.queued_bytes += item.estimated_size();
@@ -242,8 +254,10 @@ impl RaftLink {
         Ok(())
     }
 
-    /// The frame that is due in a class, if there is one. At most one frame is made of what waits; `more` says if a rest remains
-    /// that could leave at once.
+    /// Builds the next frame of a class, or returns `None` if no frame is due or credit is insufficient.
+    ///
+    /// Items that do not fit stay queued (see [`Self::has_sendable`]). Fails if the class has waited for credit for
+    /// `limits::LINK_STALL_TIMEOUT`.
     pub fn next_frame(
         &mut self,
         now: Instant,
@@ -295,7 +309,7 @@ impl RaftLink {
         counters.bytes_out += buf.len() as u64;
         let frame = buf.split().freeze();
         if frame.len() > limits::FRAME_CHUNK_BYTES {
-            // What is left of a large buffer would keep all of it alive.
+            // Drop the rest of a large buffer, because it would keep the whole allocation alive.
             *buf = BytesMut::new();
         }
         Ok(Some(frame))
@@ -305,7 +319,7 @@ impl RaftLink {
         let out = &self.out[class as usize];
         let received = |class: LinkClass| self.incoming[class as usize].received;
         let local = route.local;
-        // What is about lists rides in the class that carries them.
+        // Packs travel in the control class, so their digests are reported only there.
         let digests = if class == LinkClass::Control {
             [
                 self.heartbeats_in.acked_digest,
@@ -338,7 +352,7 @@ impl RaftLink {
         }
     }
 
-    /// Items from the front of the queue, as many as credit and the frame have room for.
+    /// Encodes items from the front of the queue until the credit is used up or the frame is full.
     fn put_items(
         &mut self,
         class: LinkClass,
@@ -378,7 +392,7 @@ impl RaftLink {
         credit_check
     }
 
-    /// The rows of this step, if there is credit for them at their longest.
+    /// Encodes the pending rows as packs, if the credit covers their maximum size.
     fn put_packs(&mut self, buf: &mut BytesMut, counters: &mut LinkCounters) -> CreditCheck {
         let credit_needed = (buf.len() + limits::LINK_PACK_BYTES) as u64;
         if self.out[LinkClass::Control as usize].credit(LinkClass::Control) < credit_needed {
@@ -394,7 +408,7 @@ impl RaftLink {
         CreditCheck::Sufficient
     }
 
-    /// A frame left that says how much arrived, and in class Control which lists did.
+    /// Records that a frame has reported the received bytes and, in the control class, the digests.
     fn mark_reported(&mut self, is_control: bool) {
         self.incoming.iter_mut().for_each(|i| i.reported = i.received);
         if is_control {
@@ -403,7 +417,7 @@ impl RaftLink {
         }
     }
 
-    /// Something waits that could leave now, or a frame is due.
+    /// Returns whether a frame can be sent now, or a report is due.
     pub fn has_sendable(&self) -> bool {
         let is_unblocked = |o: &Outgoing| o.blocked_since == Instant::NEVER;
         let has_rows = !(self.heartbeats.is_empty() && self.fetches.is_empty());
@@ -412,7 +426,7 @@ impl RaftLink {
             || self.out.iter().any(|o| !o.queue.is_empty() && is_unblocked(o))
     }
 
-    /// When a class that gets no credit is given up.
+    /// Returns the time at which the link is reset if a waiting class receives no credit.
     pub fn deadline(&self) -> Instant {
         self.out
             .iter()
@@ -421,7 +435,8 @@ impl RaftLink {
             .map_or(Instant::NEVER, |since| since + limits::LINK_STALL_TIMEOUT)
     }
 
-    /// A frame of the peer. False: it is stale, and nothing of it counts.
+    /// Processes a frame from the peer and appends its items to `items`. Returns `false` if the frame is stale and was
+    /// ignored.
     pub fn receive(
         &mut self,
         endpoints: &Endpoints,
@@ -469,12 +484,12 @@ impl RaftLink {
         Ok(true)
     }
 
-    /// For a planted bug.
+    /// Forgets the bytes received in the bulk class, so that the peer gets no credit. Only a mutant uses this.
     pub fn withhold_bulk_credit(&mut self) {
         self.incoming[LinkClass::Bulk as usize] = Incoming::default();
     }
 
-    /// What the peer says of my session.
+    /// Applies the credit and the digest reports that the peer sent for the current local session.
     fn on_peer_report(&mut self, head: &p::FrameHead) {
         let received = [head.received_control, head.received_data, head.received_bulk];
         for (out, received) in self.out.iter_mut().zip(received) {

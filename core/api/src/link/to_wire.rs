@@ -1,4 +1,4 @@
-//! Items as the protobuf messages that go into a frame.
+//! Converts [`Item`]s into the protobuf messages of a frame.
 
 use super::{Group, Item, anti_entropy};
 use wukong_base::ids::{ChannelKey, Position};
@@ -9,7 +9,8 @@ use wukong_raft::group::Report;
 use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot};
 use wukong_store::rows::Assignment;
 
-/// `to` is the process that the frame goes to: it need not be named.
+/// Converts one item. `to` is the replica that receives the frame; an envelope that is addressed to it omits the
+/// address.
 pub(super) fn item(item: &Item, to: Replica) -> p::Item {
     let kind = match item {
         Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope, to)),

@@ -1,37 +1,46 @@
-//! What the owner of a SEND and the authority of its channel say to each other in a cluster (semantics 4.4.7).
+//! Types for forwarding a SEND in a cluster, from the shard that owns the connection to the channel authority
+//! (semantics 4.4.7).
+//!
+//! The owner buffers the unacknowledged SENDs of one sender to one channel in a *send window*. After a failure, it
+//! resends them in order, starting with the oldest.
 
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::Epoch;
 use wukong_proto::ReasonCode;
 
-/// One attempt to hand a SEND to its channel.
+/// Identifies one attempt to forward a SEND to its channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forward {
-    /// The owner's number for the unanswered SENDs of one sender to one channel.
+    /// The owner's id for the send window.
     pub window: u64,
-    /// Raised whenever the series begins again with its oldest SEND.
+    /// The attempt number, incremented whenever the window restarts from its oldest SEND.
     pub attempt: u32,
-    /// Counts from 0 in each round.
+    /// The position of the SEND within the attempt, starting at 0.
     pub position: u64,
-    /// Of the slot. In another epoch it is not taken: its owner may have had an answer from another leader meanwhile.
+    /// The slot's epoch. The SEND is rejected in any other epoch, because another leader may have responded to the
+    /// owner in the meantime.
     pub epoch: Epoch,
-    /// The id of the message, if this attempt stores it. An earlier one may have used its own in a log that was deleted since (INV-11).
+    /// The id that the message gets if this attempt stores it. An earlier attempt may have used its own id in a log
+    /// that has since been deleted (INV-11).
     pub message_id: i64,
 }
 
-/// What became of a [`Forward`].
+/// The outcome of a [`Forward`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendOutcome {
-    /// With seq 0 if it is transient.
+    /// The channel accepted the message.
     Accepted {
+        /// The id of the accepted message.
         message_id: i64,
+        /// The seq of the message, or 0 if it is transient (not stored).
         seq: u64,
     },
+    /// The channel rejected the message for this reason.
     Refused(ReasonCode),
-    /// Not taken: the channel is not served here now.
+    /// The SEND was not processed, because this shard does not currently serve the channel.
     Moved,
-    /// Not taken, because an earlier one of its round was not.
+    /// The SEND was not processed, because an earlier SEND of the same attempt was not.
     OutOfOrder,
-    /// It is in a log that is no longer led here, and may be committed.
+    /// The message was appended, but this shard then lost the leadership. The message may still be committed.
     Unknown,
 }

@@ -1,6 +1,8 @@
-//! The pair of mails in which a question travels to the leader of a slot, and what is particular to each kind of question
-//! (cluster-and-raft 4.24). A new kind needs a line in `back_mut`, `refused` and `Answer::matches_request`; if it only reads, in `repeat` and
-//! `reads_slot`, too.
+//! The envelopes that carry a [`ShardRequest`] to a slot's leader and its response back, and the handling of each
+//! request kind (cluster-and-raft 4.24).
+//!
+//! A new request kind needs a match arm in `reply_to_mut`, `into_refusal` and `ShardResponse::matches_request`. A
+//! read-only kind also needs one in `retry_policy` and `reads_slot`.
 
 use super::{ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
 use crate::api::{ApiResponse, RetryPolicy};
@@ -13,47 +15,55 @@ use wukong_base::time::Instant;
 use wukong_store::tables::user::UserCommand;
 use wukong_store::tables::{Command, Outcome};
 
-/// The asker's number of a question, and how often it has sent it: only the answer to the last attempt counts.
+/// Identifies one attempt of a leader request. Only the response to the latest attempt is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestId {
+    /// The requester's number for the request.
     pub number: u64,
+    /// The attempt number, incremented each time the request is sent.
     pub attempt: u32,
 }
 
-/// A question to the leader of a slot.
+/// A request to the leader of a slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LeaderRequest {
+    /// The id that the response must carry.
     pub id: RequestId,
+    /// The slot whose leader must serve the request.
     pub slot: SlotId,
-    /// It is taken in this epoch only. Otherwise a leader that is elected anew would take what was sent behind one that it declined.
+    /// The only epoch in which the request is accepted. Otherwise a re-elected leader could accept a request that was
+    /// sent after one that it rejected.
     pub epoch: Epoch,
-    /// It is not begun after this.
+    /// The time after which the leader must not start the request.
     pub deadline: Instant,
+    /// The request to serve.
     pub request: ShardRequest,
 }
 
-/// What became of an [`Ask`].
+/// The response to a [`LeaderRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LeaderResponse {
+    /// The id of the request.
     pub id: RequestId,
+    /// The leader's response, or the reason why there is none.
     pub result: Result<ShardResponse, RejectReason>,
 }
 
-/// Why a question has no answer. Unless it is `Unknown`, nothing was done.
+/// The reason why a leader request has no response. Except for [`Self::Unknown`], the request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejectReason {
-    /// The slot is served there, in a later epoch.
+    /// The slot has this leader, in a later epoch.
     Moved(Route),
-    /// It is not served here, and no later leader is known.
+    /// This shard does not serve the slot and knows no newer leader.
     NoLeader,
-    /// Too much is under way, or no majority confirmed the leader.
+    /// Too many requests are in flight, or no majority confirmed the leadership.
     Busy,
-    /// It was begun, and did not end in time.
+    /// The request started but did not finish in time. It may have taken effect.
     Unknown,
 }
 
 impl ShardRequest {
-    /// Where the answer goes. None: it is no question to the leader of a slot.
+    /// Returns the shard address for the response, or `None` if this kind of request is not sent to a slot's leader.
     pub fn reply_to_mut(&mut self) -> Option<&mut ShardAddr> {
         Some(match self {
             Self::Membership { reply_to, .. } => &mut reply_to.shard,
@@ -70,7 +80,9 @@ impl ShardRequest {
         })
     }
 
-    /// The answer of its kind that says no. [`Refusal::Timeout`]: it may have been done.
+    /// Converts the request into the failure response of its kind, or `None` if it is not a request to a slot's leader.
+    ///
+    /// [`Refusal::Timeout`] means that the request may have taken effect.
     pub fn into_refusal(self, refusal: Refusal) -> Option<ShardResponse> {
         Some(match self {
             Self::Membership { reply_to, uid, .. } => {
@@ -101,12 +113,13 @@ impl ShardRequest {
         })
     }
 
+    /// Returns whether the request may be retried when its outcome is unknown.
     pub fn retry_policy(&self) -> RetryPolicy {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Read(_) | Self::Online { .. } => RetryPolicy::AnyOrder,
-            // The rows have versions.
+            // Membership rows are versioned, so a duplicate or late write has no effect.
             Self::Membership { .. } | Self::Memberships(_) => RetryPolicy::AnyOrder,
-            // A cursor of commands only rises.
+            // A command cursor only moves forward.
             Self::Propose { command, .. }
                 if matches!(**command, Command::User(UserCommand::AckCommands { clear_unacked: false, .. })) =>
             {
@@ -117,7 +130,8 @@ impl ShardRequest {
         }
     }
 
-    /// Whether it is answered by the slot's tables or registry, so that the leader is confirmed first. Channels confirm their own reads.
+    /// Returns whether the response comes from the slot's tables or connection registry, so that the leader must
+    /// confirm its leadership first. Channels confirm their own reads.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,
@@ -126,6 +140,7 @@ impl ShardRequest {
         }
     }
 
+    /// Returns whether this is a forwarded API request.
     pub const fn is_call(&self) -> bool {
         matches!(self, Self::Call { .. })
     }

@@ -1,9 +1,15 @@
-//! Mail between machines, on the same shard or another (docs/internals/architecture.md, "Rules that hold everywhere").
+//! Messages between state machines, on the same shard or on different shards (docs/internals/architecture.md).
 //!
-//! All of it may go to another node, so its types derive `Serialize` and `Deserialize`. An `Instant` needs nothing more: wherever it
-//! stands, it arrives as what remained of it, on the receiver's clock. A field with an `Arc` takes `#[serde(with = "wukong_base::shared")]`.
-//! Fields and variants are known by their order: a change of a released one is a new version of the wire (`link::WIRE`).
-//! What may come from another node is listed in `validate.rs`.
+//! The docs in this module use three roles. The *owner* is the shard that holds a client's connection. The *user
+//! authority* and the *channel authority* are the shards that lead the slot of a user or of a channel.
+//!
+//! Shard messages may travel to another node, so these rules apply to their types:
+//!
+//! - They derive `Serialize` and `Deserialize`. An `Arc` field needs `#[serde(with = "wukong_base::shared")]`.
+//! - An `Instant` needs no special handling. It is converted to the receiver's clock and keeps its remaining time.
+//! - Fields and variants are encoded by position. Changing a released type needs a new wire version
+//!   (`link::WIRE_VERSION`).
+//! - `validate.rs` defines which messages may come from another node.
 
 mod forward;
 mod leader_request;
@@ -29,28 +35,33 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
-/// Mail from one shard to another.
+/// A message from one shard to another, or to itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardMsg {
-    /// A step of a message on its way.
+    /// A processing step of a chat message or a login. It consumes one credit.
     Work(Work),
-    /// Wants an answer.
+    /// A request that expects a response.
     Request(ShardRequest),
+    /// The response to a request or to work.
     Response(ShardResponse),
-    /// A question to the leader of a slot in a cluster, and what became of it.
+    /// A request to a slot's leader in a cluster.
     LeaderRequest(Box<LeaderRequest>),
+    /// The response to a [`Self::LeaderRequest`].
     LeaderResponse(Box<LeaderResponse>),
-    /// Wants none.
+    /// A one-way message that has no response.
     Notification(Notification),
-    /// Returns credits for work dealt with.
+    /// Returns credits to the sender of work that has been processed.
     Credit {
+        /// The class of the processed work.
         class: WorkClass,
+        /// The number of credits returned.
         count: u32,
     },
 }
 
 impl ShardMsg {
-    /// Those that other mail for the same shard may hold too: on a link they travel once.
+    /// Returns the deliveries in this message. Other messages for the same shard may share them, and a link encodes a
+    /// shared delivery only once per batch.
     pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
         match self {
             Self::Work(Work::Push(push)) => &mut push.deliveries,
@@ -61,9 +72,11 @@ impl ShardMsg {
     }
 }
 
-/// A channel in memory at its authority, for as long as it stays there.
+/// A handle to a channel in the memory of its authority. It is valid until the channel is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelRef {
+    /// The channel's index in the authority's slab of channels.
     pub index: u32,
+    /// A number that is unique to this load of the channel. It detects stale handles after `index` is reused.
     pub activation: u64,
 }

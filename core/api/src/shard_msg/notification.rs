@@ -1,4 +1,4 @@
-//! What one machine tells another that has nothing to answer.
+//! One-way messages between state machines, which have no response.
 
 use crate::api::hooks::HookItem;
 use alloc::boxed::Box;
@@ -12,61 +12,169 @@ use wukong_base::time::Instant;
 use wukong_proto::Text;
 use wukong_store::presence::LoginSeq;
 
-/// Bounded by the connections that exist, or by the work that it follows from.
+/// A one-way shard message.
+///
+/// Notifications use no credit. Their number is bounded by the open connections or by the work that causes them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Notification {
-    /// A shard → all shards of all linked nodes: it serves these slots.
-    LeaderAnnounced { slots: Vec<(SlotId, Epoch)> },
-    /// The same: it has ceased to.
-    LeaderResigned { slot: SlotId },
-    /// Owner → whoever has begun to lead a slot, or is linked anew.
+    /// Announces that the sender serves some slots. Sent to all shards of all linked nodes.
+    LeaderAnnounced {
+        /// The slots, each with the epoch in which the sender leads it.
+        slots: Vec<(SlotId, Epoch)>,
+    },
+    /// Announces that the sender no longer serves a slot. Sent to all shards of all linked nodes.
+    LeaderResigned {
+        /// The slot that the sender stopped serving.
+        slot: SlotId,
+    },
+    /// Lists an owner's connections for a slot leader that is newly elected or newly linked.
     PresenceResync(PresenceResync),
-    /// That leader → owner: its connections are registered, except those that may have missed something.
-    Registered { slot: SlotId, epoch: Epoch, missed: Vec<ConnId> },
-    /// User authority → owner: the connection must go.
-    Kick { conn: ConnRef, disconnect: Option<Text>, after: Duration, reason: CloseReason },
-    /// A call at any node → owner: the same, whoever has registered it.
-    CloseConn { conn: ConnRef, disconnect: Option<Text>, after: Duration },
-    /// Owner → user authority: a connection ended or, in a cluster, took its kick.
-    ConnClosed { conn: ConnRef, uid: Text },
-    /// Owner → user authority: the connection has sent so much more.
-    UsageReport { conn: ConnRef, uid: Text, messages: u32, bytes: u32 },
-    /// User authority → owner: the user is beyond the limits until then; what the connection sends next has to wait.
-    Throttle { conn: ConnRef, until: Instant },
-    /// Channel authority → user authority: the first message of a channel is this user's, sent on this connection.
-    NewChat { conn: ConnRef, uid: Text },
-    /// User authority → its feeds: a connection came or went.
-    Status { conn: ConnRef, uid: Text, device_flag: u8, online: bool },
-    /// User authority → owner: the deliveries of the pushes up to this ticket went before.
-    DeliveryBarrier { push_seq: u64 },
-    /// Owner → user authority: they have arrived; and the newest epoch that it knows of each slot.
-    DeliveryBarrierAck { push_seq: u64, epochs: Vec<Epoch> },
-    /// Channel authority → its feeds: who was offline for a message that is not stored.
-    Transient { feed: Feed, item: Box<HookItem> },
-    /// A feed → the same at other shards: its receiver accepted something.
-    ReceiverHealthy { feed: Feed, at: Instant },
-    /// Authority of readers → user authority: messages that this user sent on this connection go to so many, of all messages together.
-    FanOut { conn: ConnRef, uid: Text, count: u32 },
-    /// A node → all shards of the others: it takes slots over, and has so many links. None: it stops.
-    TransferReadiness { links: Option<u16> },
+    /// Confirms a presence resync. Sent by the slot leader to the owner.
+    Registered {
+        /// The slot that was resynced.
+        slot: SlotId,
+        /// The epoch in which the sender leads the slot.
+        epoch: Epoch,
+        /// The connections that were not registered, because they may have missed messages.
+        missed: Vec<ConnId>,
+    },
+    /// Orders the owner to close a connection. Sent by the user authority.
+    Kick {
+        /// The connection to close.
+        conn: ConnRef,
+        /// The reason text for a DISCONNECT frame, or `None` to close without that frame.
+        disconnect: Option<Text>,
+        /// The delay before the connection is closed.
+        after: Duration,
+        /// The reason to record for the close.
+        reason: CloseReason,
+    },
+    /// Orders the owner to close a connection, regardless of which leader registered it. Sent by an API call on any
+    /// node.
+    CloseConn {
+        /// The connection to close.
+        conn: ConnRef,
+        /// The reason text for a DISCONNECT frame, or `None` to close without that frame.
+        disconnect: Option<Text>,
+        /// The delay before the connection is closed.
+        after: Duration,
+    },
+    /// Reports that a connection has closed or, in a cluster, has received its kick. Sent by the owner to the user
+    /// authority.
+    ConnClosed {
+        /// The connection to unregister.
+        conn: ConnRef,
+        /// The connection's user.
+        uid: Text,
+    },
+    /// Reports a connection's traffic for rate limiting. Sent by the owner to the user authority.
+    UsageReport {
+        /// The sending connection.
+        conn: ConnRef,
+        /// The user to charge.
+        uid: Text,
+        /// The number of messages sent since the last report.
+        messages: u32,
+        /// The payload bytes sent since the last report.
+        bytes: u32,
+    },
+    /// Reports that a user has exceeded a rate limit. Sent by the user authority to the owner.
+    Throttle {
+        /// The connection to throttle.
+        conn: ConnRef,
+        /// The time until which the connection's next messages must wait.
+        until: Instant,
+    },
+    /// Reports that a user sent the first message of a channel, for rate limiting. Sent by the channel authority to the
+    /// user authority.
+    NewChat {
+        /// The connection on which the message was sent.
+        conn: ConnRef,
+        /// The user to charge.
+        uid: Text,
+    },
+    /// Reports that a connection went online or offline. Sent by the user authority to the feeds of its own shard.
+    Status {
+        /// The connection whose status changed.
+        conn: ConnRef,
+        /// The connection's user.
+        uid: Text,
+        /// The device type: 0 app, 1 web, 2 PC.
+        device_flag: u8,
+        /// `true` after a login, and `false` after a disconnect.
+        online: bool,
+    },
+    /// Requests an acknowledgment of all earlier deliveries. Sent by the user authority to an owner.
+    DeliveryBarrier {
+        /// The deliveries of all pushes up to this number were sent before the barrier.
+        push_seq: u64,
+    },
+    /// Confirms that all deliveries before a barrier have arrived. Sent by the owner to the user authority.
+    DeliveryBarrierAck {
+        /// The `push_seq` of the barrier.
+        push_seq: u64,
+        /// The newest epoch that the owner knows for each slot.
+        epochs: Vec<Epoch>,
+    },
+    /// Reports the offline recipients of a message that is not stored. Sent by the channel authority to a feed on the
+    /// same node.
+    Transient {
+        /// The feed that must deliver the item.
+        feed: Feed,
+        /// The message and its offline recipients.
+        item: Box<HookItem>,
+    },
+    /// Reports that a feed's receiver accepted a call. Sent by the feed to the same feed on the node's other shards.
+    ReceiverHealthy {
+        /// The feed whose call succeeded.
+        feed: Feed,
+        /// The time of the success.
+        at: Instant,
+    },
+    /// Reports the fan-out of a user's messages, for rate limiting. Sent by the recipients' authority to the sender's
+    /// authority.
+    FanOut {
+        /// The connection on which the messages were sent.
+        conn: ConnRef,
+        /// The user to charge.
+        uid: Text,
+        /// The number of online recipients, summed over the messages.
+        count: u32,
+    },
+    /// Announces whether the sending node accepts leadership transfers. Sent to all shards of the other nodes.
+    TransferReadiness {
+        /// The number of open links of the node, or `None` if it is shutting down and accepts no transfers.
+        links: Option<u16>,
+    },
 }
 
-/// A page of the connections that an owner has of the users of a slot.
+/// One page of an owner's connections whose users belong to a slot. The slot's leader rebuilds its registry from these
+/// pages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PresenceResync {
+    /// The slot that the users belong to.
     pub slot: SlotId,
+    /// The epoch of the leader that the page is addressed to.
     pub epoch: Epoch,
+    /// The connections on this page.
     pub conns: Vec<ResyncEntry>,
+    /// Whether this is the last page.
     pub last: bool,
 }
 
-/// One of them.
+/// One connection in a [`PresenceResync`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ResyncEntry {
+    /// The connection's id on its owner.
     pub conn: ConnId,
+    /// The user who is logged in.
     pub uid: Text,
+    /// The device id from the CONNECT frame.
     pub device_id: Text,
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
+    /// The device level: 0 slave, 1 master.
     pub level: u8,
+    /// The position of the login among all logins of the slot.
     pub login_seq: LoginSeq,
 }

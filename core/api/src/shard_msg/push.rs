@@ -1,4 +1,4 @@
-//! Pushes in a cluster, where the leader of a recipient's slot can change or be out of reach (semantics 5.9).
+//! Push messages for a cluster, where the leader of a recipient's slot can change or be unreachable (semantics 5.9).
 
 use super::{ChannelRef, Deliveries};
 use alloc::sync::Arc;
@@ -8,55 +8,67 @@ use wukong_base::ids::{Address, Epoch, Feed, SlotId};
 use wukong_proto::Text;
 use wukong_store::hooks::OfflineRecipient;
 
-/// Messages of one channel for the users of some slots, all led by one node.
+/// Messages of one channel for the users of some slots. One node leads all of these slots.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SlotPush {
+    /// The id that each [`PushAck`] must carry.
     pub id: PushId,
-    /// The channel's slot, and the epoch in which the sender leads it; 0 if it does not.
+    /// The channel's slot, and the epoch in which the sender leads that slot. The epoch is 0 if the sender is not the
+    /// leader.
     pub source: (SlotId, Epoch),
+    /// The recipients, grouped by slot.
     pub recipients: Vec<SlotRecipients>,
+    /// The messages to deliver.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
 }
 
-/// By which a channel knows what a [`Receipt`] is for.
+/// Identifies the push that a [`PushAck`] belongs to.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct PushId {
+    /// The channel that receives the acks.
     pub reply_to: Address<ChannelRef>,
+    /// The channel's number for the push.
     pub number: u64,
-    /// Rises with every push or page that leaves the channel's shard.
+    /// A counter that increases with every push or page of a push that the channel's shard sends.
     pub attempt: u64,
 }
 
 /// The recipients of a push in one slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SlotRecipients {
+    /// The slot that the recipients belong to.
     pub slot: SlotId,
-    /// It is taken in this epoch only. Epochs do not come back, so whatever follows a refused push is refused, too.
+    /// The only epoch in which the push is accepted. Epochs only increase, so all pushes that follow a rejected push
+    /// are also rejected.
     pub epoch: Epoch,
-    /// They may have had these messages.
+    /// Whether the recipients may already have received these messages.
     pub redelivered: bool,
+    /// The users to deliver to.
     #[serde(with = "wukong_base::shared")]
     pub uids: Arc<[Text]>,
 }
 
-/// What became of some shares of a push. Each share is in exactly one receipt, unless a link ends.
+/// The outcome of a push for some of its slots. Each slot appears in exactly one ack, unless a link closes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PushAck {
+    /// The id of the push.
     pub id: PushId,
+    /// The slots that `outcome` applies to.
     pub slots: Vec<SlotId>,
+    /// The outcome for these slots.
     pub outcome: PushOutcome,
-    /// Who of an accepted push was not online, as each feed counts that.
+    /// The recipients of an accepted push who were offline, by each feed's definition of offline.
     pub offline: Vec<(Feed, OfflineRecipient)>,
 }
 
-/// See [`Receipt`].
+/// The outcome of a push in one slot, as reported in a [`PushAck`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PushOutcome {
-    /// The owners of all connections have it.
+    /// The owners of all recipients' connections have received the messages.
     Accepted,
-    /// The slot is not led there in that epoch, and nobody was given anything.
+    /// The target shard does not lead the slot in that epoch. Nothing was delivered.
     Moved,
-    /// Some connections may have it.
+    /// Some connections may have received the messages.
     Unknown,
 }

@@ -1,4 +1,7 @@
-//! Questions between machines. Each says who is owed the answer, and is bounded by what exists: connections, channels, calls.
+//! Requests between state machines.
+//!
+//! Each request names the address for its response. Requests use no credit: their number is bounded by the connections,
+//! channels and API calls that exist.
 
 use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
@@ -16,115 +19,236 @@ use wukong_store::events::StreamSession;
 use wukong_store::lists::MembershipChange;
 use wukong_store::tables::Command;
 
-/// Goes to where the thing it is about is at home. Calls are addressed by their number.
+/// A request to the shard that is responsible for a user, channel or slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardRequest {
-    /// Channel authority → slot of a user: this user takes part in the channel.
-    Membership { reply_to: Address<ChannelRef>, uid: Text, channel: ChannelKey },
-    /// Slot of a channel → slot of users: rows of theirs are due.
+    /// Records that a user takes part in a channel. Sent by the channel authority to the user's slot.
+    Membership {
+        /// The requesting channel.
+        reply_to: Address<ChannelRef>,
+        /// The participant.
+        uid: Text,
+        /// The channel, in stored form.
+        channel: ChannelKey,
+    },
+    /// Writes the membership rows of several users. Sent by the channel's slot to the users' slot.
     Memberships(Box<MembershipsRequest>),
-    /// Owner → slot of a user: are they forbidden to send?
-    SendBan { reply_to: Address<ConnId>, uid: Text },
-    /// Channel authority → slot of a person: what do that person's lists say of a sender?
+    /// Checks whether a user is banned from sending. Sent by the owner to the user's slot.
+    SendBan {
+        /// The requesting connection.
+        reply_to: Address<ConnId>,
+        /// The user to check.
+        uid: Text,
+    },
+    /// Looks up a sender in the recipient's deny list and allow list. Sent by the channel authority to the recipient's
+    /// slot.
     ContactCheck(Box<ContactCheckRequest>),
-    /// Slot of a person → every shard: what is remembered of that person's lists, or of the system accounts, is void. Call 0 is nobody's.
-    Invalidate { reply_to: Address<u64>, invalidation: Invalidation },
-    /// Any shard → every shard of a node: does what is remembered of your slots still hold? Numbered by the asker's clock.
-    Lease { reply_to: Address<u64> },
-    /// A call → user authority: who of these users of one slot is online?
-    Online { reply_to: Address<u64>, uids: Vec<Text> },
-    /// A call, a feed or a connection → channel authority.
+    /// Invalidates cached data, such as a user's lists or the system accounts. Sent by the slot that changed to every
+    /// shard.
+    Invalidate {
+        /// The API call that waits for the invalidation. The id is 0 if no call waits.
+        reply_to: Address<u64>,
+        /// The data to invalidate.
+        invalidation: Invalidation,
+    },
+    /// Renews the lease under which the sender caches data of the receiver's slots. Sent to every shard of a node.
+    Lease {
+        /// The requesting shard. The id is its monotonic clock at the time of the request.
+        reply_to: Address<u64>,
+    },
+    /// Lists the connections of some users. Sent by an API call to the user authority.
+    Online {
+        /// The requesting call.
+        reply_to: Address<u64>,
+        /// The users to look up, all in the same slot.
+        uids: Vec<Text>,
+    },
+    /// Reads a channel's messages. Sent by an API call, a feed or a connection to the channel authority.
     Read(Box<ReadJob>),
-    /// Channel authority → another voter: where do these channels end, if they are settled there? Each with the ticket of its read.
-    Heads { reply_to: ShardAddr, channels: Vec<(u64, ChannelKey)> },
-    /// A call → channel authority: an event of a message.
+    /// Queries where the logs of some channels end, if the channels are quiesced. Sent by the channel authority to
+    /// another voter.
+    Heads {
+        /// The requesting shard.
+        reply_to: ShardAddr,
+        /// The channels, each with the id of the read that waits for it.
+        channels: Vec<(u64, ChannelKey)>,
+    },
+    /// Appends an event to a message. Sent by an API call to the channel authority.
     Event(Box<EventJob>),
-    /// Channel authority → checkers: may this be sent?
+    /// Checks whether a message may be sent. Sent by the channel authority to the interceptors.
     Intercept(Box<InterceptJob>),
-    /// A login, by its number → whoever judges tokens.
-    Token { reply_to: Address<u64>, check: Box<TokenCheck> },
-    /// The shard that was handed a call → the leader of its slot.
-    Call { reply_to: Address<CallId>, request: Box<ApiRequest> },
-    /// A call → another slot: a command of that slot.
-    Propose { reply_to: Address<u64>, slot: SlotId, command: Box<Command> },
-    /// A call → channel authority: the channel has to go.
-    Delete { reply_to: Address<u64>, channel: ChannelKey },
-    /// The leader of a slot → another voter: which of its channels are dirty there? One page, behind this one.
-    Dirty { reply_to: ShardAddr, slot: SlotId, after: Option<ChannelKey> },
+    /// Validates a login through the external token check.
+    Token {
+        /// The pending login.
+        reply_to: Address<u64>,
+        /// The credentials to validate.
+        check: Box<TokenCheck>,
+    },
+    /// Forwards an API request from the shard that received it to the leader of its slot.
+    Call {
+        /// The original call.
+        reply_to: Address<CallId>,
+        /// The request to execute.
+        request: Box<ApiRequest>,
+    },
+    /// Proposes a command to another slot on behalf of an API call.
+    Propose {
+        /// The requesting call.
+        reply_to: Address<u64>,
+        /// The slot whose log receives the command.
+        slot: SlotId,
+        /// The command to propose.
+        command: Box<Command>,
+    },
+    /// Deletes a channel. Sent by an API call to the channel authority.
+    Delete {
+        /// The requesting call.
+        reply_to: Address<u64>,
+        /// The channel to delete, in stored form.
+        channel: ChannelKey,
+    },
+    /// Lists one page of the channels that are dirty on another voter. Sent by the slot's leader.
+    Dirty {
+        /// The requesting shard.
+        reply_to: ShardAddr,
+        /// The slot whose channels are listed.
+        slot: SlotId,
+        /// The last channel of the previous page, or `None` for the first page.
+        after: Option<ChannelKey>,
+    },
 }
 
-/// What a slot owes to users of another one: the index of its command, and a part of it.
+/// Identifies one part of an outbox entry: membership changes that one slot must deliver to another slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboxPartId {
+    /// The slot that holds the outbox entry.
     pub slot: SlotId,
+    /// The log index of the command that created the entry.
     pub index: u64,
+    /// The number of the part within that command.
     pub part: u32,
 }
 
-/// Membership rows that the slot `slot` is to record. Their version is the index of the command that owes them.
+/// A request to write the membership rows of some users. The rows' version is the log index of the command that caused
+/// the change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MembershipsRequest {
+    /// The outbox part that the response completes.
     pub reply_to: Address<OutboxPartId>,
+    /// The slot that the users belong to.
     pub slot: SlotId,
+    /// The channel that the users join or leave, in stored form.
     pub channel: ChannelKey,
+    /// The change to apply to each row.
     pub join: MembershipChange,
+    /// The affected users.
     pub uids: Vec<Text>,
 }
 
-/// A channel's question about a sender and the person they write to.
+/// A channel's request to check whether a sender may write to a recipient.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ContactCheckRequest {
+    /// The requesting channel.
     pub reply_to: Address<ChannelRef>,
+    /// The user whose lists are checked.
     pub recipient: Text,
+    /// The user to look up in the lists.
     pub sender: Text,
-    /// Echoed: what the asker knew of changes when it asked.
+    /// The requester's cache version at the time of the request. The response echoes it, so that a stale result is
+    /// detected.
     pub cache_version: u32,
 }
 
-/// A message that checkers are asked about.
+/// A request to run the interceptors on a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InterceptJob {
+    /// The requesting channel.
     pub reply_to: Address<ChannelRef>,
+    /// The message to check.
     pub message: SendCheck,
-    /// Its owner has answered after this.
+    /// The deadline of the SEND. After it, the owner has already responded to the client.
     pub deadline: Instant,
 }
 
-/// What changed in a slot, and others keep in memory.
+/// Slot data that has changed, and that other shards may have cached.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Invalidation {
-    /// Lists and record of this person.
+    /// The lists and the record of this user.
     User(Text),
-    /// The system accounts; these are all there are, says the leader of their slot in this epoch.
+    /// The system accounts. Holds the epoch of their slot's leader and the complete new list.
     SystemUids(Epoch, #[serde(with = "wukong_base::shared")] Arc<[Text]>),
-    /// What only the leader of the slot remembers. A former one that gets this was told of its successor before, and judges no more.
+    /// Data that only the slot's leader caches. A former leader learns of its successor before it receives this
+    /// message, and no longer makes decisions from its cache.
     FormerLeader,
 }
 
-/// What a reader wants.
+/// Selects the messages that a read returns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadKind {
-    /// The window of semantics 6.6; `limit` already clamped to 1..=10,000. It ends early, but not before its first message, when it
-    /// has more bytes than `bytes`.
-    Window { start: u64, end: u64, limit: u64, pull_up: bool, bytes: u32 },
-    /// The newest `count` messages with seq ≥ `from`, and the last own seq of the viewer, who has read up to `read_to`. Of more than
-    /// `bytes` only the newest, at least one.
-    Newest { from: u64, count: u64, read_to: u64, bytes: u32 },
-    /// No message, only how many are hidden among and behind the newest `count` that the viewer sees.
-    Unread { count: u64 },
-    /// The newest of those that `Newest` would give, alone: to see which of many channels are worth reading.
-    Latest { from: u64, count: u64 },
-    /// The first messages of these seqs, also those that are hidden from people. None, unless the log is of this generation, or that is 0.
-    Log { generation: u64, from: u64, to: u64 },
-    /// These messages, in this order; what is not there is left out. `full`: there may be more, which one answer has no room for.
-    Find { seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text> },
+    /// A range of messages (semantics 6.6). If `start` and `end` are both 0, the newest messages.
+    Window {
+        /// The seq at which reading starts (inclusive).
+        start: u64,
+        /// The seq at which reading stops (exclusive). 0 means no bound.
+        end: u64,
+        /// The maximum number of messages, already clamped to `1..=10_000`.
+        limit: u64,
+        /// If `true`, reads toward newer messages. If `false`, reads toward older messages.
+        pull_up: bool,
+        /// The size limit in bytes. The read ends early above it, but always includes the first message.
+        bytes: u32,
+    },
+    /// The newest messages, and the seq of the viewer's own last message.
+    Newest {
+        /// The lowest seq to return.
+        from: u64,
+        /// The maximum number of messages.
+        count: u64,
+        /// The seq up to which the viewer has read the channel.
+        read_to: u64,
+        /// The size limit in bytes. Above it, older messages are omitted, but the newest is always included.
+        bytes: u32,
+    },
+    /// No messages, only the number of hidden messages among and after the newest `count` visible ones.
+    Unread {
+        /// The number of visible messages to count back from the end of the log.
+        count: u64,
+    },
+    /// Only the newest of the messages that [`Self::Newest`] would return. Used to choose which of many channels to
+    /// read in full.
+    Latest {
+        /// The lowest seq to consider.
+        from: u64,
+        /// The number of newest messages to consider.
+        count: u64,
+    },
+    /// The first messages of a seq range, including messages that are hidden from users.
+    Log {
+        /// The expected generation of the log, or 0 for any. A log of another generation returns no messages.
+        generation: u64,
+        /// The first seq to read (inclusive).
+        from: u64,
+        /// The last seq to read (inclusive).
+        to: u64,
+    },
+    /// Individual messages, in request order. Missing messages are omitted. [`ReadResponse::full`] is set if more
+    /// matches may exist than fit in one response.
+    Find {
+        /// The seqs to look up.
+        seqs: Vec<u64>,
+        /// The message ids to look up.
+        ids: Vec<i64>,
+        /// The `client_msg_no` values to look up.
+        client_msg_nos: Vec<Text>,
+    },
 }
 
 impl ReadKind {
-    /// No message, only where the channel ends.
+    /// A read that returns no messages, only the channel's last seq.
     pub const END: Self = Self::Unread { count: 0 };
 
-    /// Where a log of this generation that ends at `last` ends for this reader.
+    /// Returns the last seq that this read may see in a log that ends at `last`. It is 0 if the read expects a
+    /// generation other than `log_generation`.
     #[must_use]
     pub const fn end_of(&self, log_generation: u64, last: u64) -> u64 {
         if matches!(self, Self::Log { generation, .. } if *generation != 0 && *generation != log_generation) {
@@ -135,85 +259,108 @@ impl ReadKind {
     }
 }
 
-/// Who reads, at the shard that is answered.
+/// Identifies the requester of a read within the shard that receives the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reader {
-    /// A call, and which part of it.
-    Call { call: u64, part: u32 },
-    /// A feed, and its number of the read.
-    Feed { feed: Feed, read_id: u64 },
-    /// A connection that missed messages.
-    Lagging { conn: ConnId },
+    /// An API call.
+    Call {
+        /// The id of the call.
+        call: u64,
+        /// The index of this read among the call's reads.
+        part: u32,
+    },
+    /// A hook feed.
+    Feed {
+        /// The feed that needs the messages.
+        feed: Feed,
+        /// The feed's id for this read.
+        read_id: u64,
+    },
+    /// A lagging connection that reads the messages it missed.
+    Lagging {
+        /// The lagging connection.
+        conn: ConnId,
+    },
 }
 
-/// A read on its way.
+/// A request to read a channel's messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadJob {
+    /// The requester.
     pub reply_to: Address<Reader>,
+    /// The channel to read, in stored form.
     pub channel: ChannelKey,
+    /// The messages to read.
     pub kind: ReadKind,
-    /// With what became of messages that events followed.
+    /// Whether to also return the events of the messages.
     pub events: bool,
-    /// For whom it is read: messages for others are left out. Empty: nothing is.
+    /// The user for whom the channel is read. Messages whose audience excludes this user are omitted. Empty disables
+    /// the filter.
     pub viewer: Text,
 }
 
 impl ReadJob {
-    /// Whether its viewer may see this message.
+    /// Returns whether the viewer may see this message.
     #[must_use]
     pub fn is_visible(&self, record: &Record) -> bool {
         self.viewer.is_empty() || record.is_visible_to(&self.viewer)
     }
 }
 
-/// Its answer.
+/// The response to a [`ReadJob`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadResponse {
+    /// Whether the read succeeded.
     pub result: Result<(), Refusal>,
-    /// Last committed seq.
+    /// The channel's last committed seq.
     pub last: u64,
-    /// Highest own seq (of `ReadKind::Newest`).
+    /// The seq of the viewer's own last message. Set only for [`ReadKind::Newest`].
     pub own_last: u64,
-    /// Messages for others, and deleted ones, among the unread ones (of `ReadKind::Newest` and `ReadKind::Unread`).
+    /// The number of unread messages that are deleted or hidden from the viewer. Set only for [`ReadKind::Newest`] and
+    /// [`ReadKind::Unread`].
     pub hidden: u64,
-    /// Ascending.
+    /// The messages, in ascending seq order. [`ReadKind::Find`] returns them in request order instead.
     pub records: Vec<Record>,
-    /// The window reached its limit, in messages or bytes.
+    /// Whether the read reached its limit on messages or bytes.
     pub full: bool,
-    /// Seqs looked at, hidden ones included; 0 = none.
+    /// The lowest and highest seq that the read examined, including hidden messages. `(0, 0)` if it examined none.
     pub scanned: (u64, u64),
-    /// All messages up to this seq are deleted. 0 also if the read stayed above all deleted ones.
+    /// All messages up to this seq are deleted. May be 0 if the read stayed above all deleted messages.
     pub deleted_to: u64,
+    /// The events of the messages, if [`ReadJob::events`] was set.
     pub events: Events,
 }
 
 impl ReadResponse {
-    /// Without anything that was read.
+    /// Creates a response without messages.
     #[must_use]
     pub fn empty(result: Result<(), Refusal>) -> Self {
         let (records, events) = (Vec::new(), Events::new());
         Self { result, last: 0, own_last: 0, hidden: 0, records, full: false, scanned: (0, 0), deleted_to: 0, events }
     }
 
-    /// Of its messages, with what became of them.
+    /// Returns the size of the messages and their events, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         api::total_bytes(&self.records, &self.events)
     }
 
-    /// Without this message and all before it.
+    /// Removes the message with this id and all messages before it. Does nothing if the id is not present.
     pub fn drop_through(&mut self, id: i64) {
         let older = self.records.iter().position(|record| record.message_id == id).map_or(0, |at| at + 1);
         self.records.drain(..older);
     }
 }
 
-/// An event on its way, with nothing left out, and the call that is owed an answer.
+/// A request to append an event to a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EventJob {
+    /// The API call that waits for the response.
     pub reply_to: Address<u64>,
+    /// The message's channel, in stored form.
     pub channel: ChannelKey,
+    /// The event, with omitted fields already filled in.
     pub event: EventRequest,
-    /// The session of its message if that has an audience; else an empty one.
+    /// The message's stream session if the message has an audience, and an empty session otherwise.
     pub audience_session: StreamSession,
 }

@@ -1,4 +1,7 @@
-//! Answers to work and to questions. They travel on the credit of the work, or on the question, and are never refused.
+//! Responses to work and to requests.
+//!
+//! A response needs no credit of its own, because the work or request that caused it is already bounded. It is never
+//! rejected.
 
 use super::{ChannelRef, Deliveries, OutboxPartId, ReadResponse, Reader, SendOutcome};
 use crate::api::{ApiResponse, EventResponse, OnlineDevice};
@@ -13,126 +16,189 @@ use wukong_store::hooks::OfflineRecipient;
 use wukong_store::presence::LoginSeq;
 use wukong_store::tables::Outcome;
 
-/// For whoever sent the work or asked the question.
+/// A response for the sender of a [`Work`](super::Work) message or a [`ShardRequest`](super::ShardRequest).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ShardResponse {
-    /// To CONNECT.
+    /// The response to `Work::Connect`.
     Connected {
+        /// The connection that sent the CONNECT.
         conn: ConnRef,
+        /// The result of the login.
         verdict: ConnectVerdict,
     },
-    /// None: nobody could say.
+    /// The response to `ShardRequest::SendBan`.
     SendBan {
+        /// The requesting connection.
         conn: ConnId,
+        /// Whether the user is banned from sending, or `None` if the lookup failed.
         banned: Option<bool>,
     },
-    /// To a SEND that its owner keeps.
+    /// The response to a forwarded SEND, which its owner buffers for retries. It echoes the ids of the
+    /// [`Forward`](super::Forward).
     Forwarded {
+        /// The owner's id for the send window.
         window: u64,
+        /// The attempt that this response belongs to.
         attempt: u32,
+        /// The position of the SEND within the attempt.
         position: u64,
+        /// The outcome of the SEND.
         outcome: SendOutcome,
     },
-    /// To SEND. `ack_id` is the id given at decode; `message_id` the stored one.
+    /// The response to a SEND, from which the owner builds the SENDACK.
     SendAck {
+        /// The connection that sent the message.
         conn: ConnRef,
+        /// The message id that was assigned when the SEND was decoded. It identifies the pending ack.
         ack_id: i64,
+        /// The id of the stored message. It differs from `ack_id` if the SEND was a duplicate.
         message_id: i64,
+        /// The seq of the message, or 0 if it was not stored.
         seq: u64,
+        /// The result code for the client.
         reason: ReasonCode,
     },
-    /// The push queues took the push of this number.
+    /// The response to `Work::Push`: the push queues have accepted the push.
     PushAccepted {
+        /// The channel that sent the push.
         channel: ChannelRef,
+        /// The channel's number for the push.
         number: u64,
+        /// The recipients who were offline, or `None` if there are none to report.
         offline: Option<Box<OfflineRecipients>>,
     },
-    /// The same in a cluster, or why not.
+    /// The response to `Work::SlotPush`, which is used in a cluster and can fail.
     PushAck(Box<super::PushAck>),
-    /// The payload with which a message may be sent, or why it may not.
+    /// The response to `ShardRequest::Intercept`.
     Intercepted {
+        /// The requesting channel.
         channel: ChannelRef,
+        /// The id of the checked message.
         message_id: i64,
+        /// The payload to send, which interceptors may have changed, or the reason for the rejection.
         payload: Box<Result<Bytes, ReasonCode>>,
     },
-    /// The level of a device whose token is right.
+    /// The response to `ShardRequest::Token`.
     Token {
+        /// The id of the pending login.
         auth: u64,
+        /// The device level if the token is valid, and otherwise the verdict for the CONNECT.
         level: Result<u8, ConnectVerdict>,
     },
-    /// Whether the membership row is known to be committed.
+    /// The response to `ShardRequest::Membership`.
     Membership {
+        /// The requesting channel.
         channel: ChannelRef,
+        /// The participant.
         uid: Text,
+        /// Whether the membership row is known to be committed.
         recorded: bool,
     },
-    /// Whether they are.
+    /// The response to `ShardRequest::Memberships`.
     Memberships {
+        /// The outbox part that was requested.
         part_id: OutboxPartId,
+        /// Whether the membership rows are known to be committed.
         recorded: bool,
     },
+    /// The response to `ShardRequest::ContactCheck`.
     ContactCheck {
+        /// The requesting channel.
         channel: ChannelRef,
+        /// The sender that was looked up.
         sender: Text,
+        /// The result of the lookup.
         metadata: ContactMetadata,
     },
+    /// The response to `ShardRequest::Invalidate`.
     Invalidated {
+        /// The id of the API call that waits for the invalidation, or 0.
         call: u64,
+        /// The shard that has invalidated its cache.
         from: ShardAddr,
     },
-    /// `sent` is the asker's own clock, which comes back unchanged.
+    /// The response to `ShardRequest::Lease`: the lease is granted.
     Lease {
+        /// The granting shard.
         from: ShardAddr,
+        /// The requester's clock reading from the request. It is not an `Instant`, so that it returns unconverted.
         sent_at: u64,
     },
+    /// The response to `ShardRequest::Online`.
     Online {
+        /// The id of the requesting call.
         call: u64,
+        /// One entry per connection of the requested users.
         devices: Result<Vec<OnlineDevice>, Refusal>,
     },
+    /// The response to `ShardRequest::Read`.
     Read {
+        /// The requester of the read.
         reader: Reader,
+        /// The result of the read.
         response: Box<ReadResponse>,
     },
-    /// By the tickets of the question. None: it is not settled here, or that could not be found out.
+    /// The response to `ShardRequest::Heads`.
     Heads {
+        /// The responding shard.
         from: ShardAddr,
+        /// The end of each log, by the read ids of the request. `None` means that the channel is not quiesced on the
+        /// responder, or that its state could not be read.
         ends: Vec<(u64, Option<QuiescedEnd>)>,
     },
+    /// The response to `ShardRequest::Event`.
     Event {
+        /// The id of the requesting call.
         call: u64,
+        /// The outcome of the event.
         result: Box<Result<EventResponse, Refusal>>,
     },
+    /// The response to `ShardRequest::Call`.
     Call {
+        /// The id of the original call.
         call: CallId,
+        /// The response for the API caller.
         response: Box<ApiResponse>,
     },
+    /// The response to `ShardRequest::Propose`.
     Proposed {
+        /// The id of the requesting call.
         call: u64,
+        /// The outcome of the command.
         outcome: Box<Outcome>,
     },
+    /// The response to `ShardRequest::Delete`.
     Deleted {
+        /// The id of the requesting call.
         call: u64,
+        /// Whether the channel was deleted.
         result: Result<(), Refusal>,
     },
-    /// A page of the channels that are dirty at the shard `by`, and whether another one follows.
+    /// The response to `ShardRequest::Dirty`.
     Dirty {
+        /// The responding shard.
         from: ShardAddr,
+        /// The slot whose channels are listed.
         slot: SlotId,
+        /// One page of the channels that are dirty on the responder.
         channels: Vec<ChannelKey>,
+        /// Whether another page follows.
         more: bool,
     },
 }
 
-/// Who was not online for the messages of a push, as each feed counts that.
+/// The recipients who were offline for the messages of a push.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OfflineRecipients {
+    /// The messages of the push.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
+    /// The offline recipients, each with a feed that counts the recipient as offline.
     pub recipients: Vec<(Feed, OfflineRecipient)>,
 }
 
 impl OfflineRecipients {
-    /// Adds what another authority says of the same push.
+    /// Merges another user authority's report about the same push into `merged`.
     pub fn merge(merged: &mut Option<Box<Self>>, other: Option<Box<Self>>) {
         match (merged, other) {
             (Some(merged), Some(mut other)) => merged.recipients.append(&mut other.recipients),
@@ -142,37 +208,49 @@ impl OfflineRecipients {
     }
 }
 
-/// What the user authority says to a CONNECT.
+/// The user authority's decision about a CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConnectVerdict {
+    /// The login succeeded.
     Accepted {
+        /// The device level: 0 slave, 1 master.
         level: u8,
+        /// The position of the login among all logins of the slot.
         login_seq: LoginSeq,
-        /// None: the user's record was not read.
+        /// Whether the user is banned from sending, or `None` if the user's record was not read.
         send_ban: Option<bool>,
     },
+    /// The login was rejected for this reason.
     Refused(LoginError),
-    /// A transient fault: close without CONNACK.
+    /// A transient fault prevented a decision. The owner closes the connection without a CONNACK.
     Unavailable,
 }
 
-/// Where the log of a settled replica ends.
+/// The end of a quiesced replica's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuiescedEnd {
+    /// The channel generation that the log belongs to.
     pub generation: u64,
+    /// The last seq in the log.
     pub last: u64,
 }
 
-/// What a person's lists say of somebody who writes to them (semantics 4.6.4).
+/// The recipient's settings that decide whether a sender may write to the recipient (semantics 4.6.4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContactMetadata {
+    /// Whether the sender is on the recipient's deny list.
     pub denied: bool,
+    /// Whether the sender is on the recipient's allow list.
     pub allowed: bool,
+    /// Whether the recipient accepts senders who are not on the allow list.
     pub allow_stranger: bool,
+    /// Whether the recipient accepts only senders on the allow list, regardless of `allow_stranger` and the server's
+    /// setting.
     pub whitelist_only: bool,
+    /// The `cache_version` of the request.
     pub cache_version: u32,
-    /// The store could not say.
+    /// Whether the lookup failed because of a storage error.
     pub unreadable: bool,
-    /// The slot does not serve yet: worth asking again.
+    /// Whether the slot could not serve the request yet, so that a retry may succeed.
     pub retry_later: bool,
 }

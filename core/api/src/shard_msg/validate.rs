@@ -1,7 +1,10 @@
-//! What no sound node sends to another (cluster-and-raft 4.21). Machines trust their mail, since the edges have checked what it is made of.
-//! A peer with a defect must not end this process through that trust, so its mail is looked at once more. Lies are not found here.
+//! Validates shard messages from other nodes (cluster-and-raft 4.21).
 //!
-//! Numbers of slots, shards, connections and tickets need no check: whoever looks one up expects that it may not be there.
+//! State machines trust shard messages, because client and API input was validated on entry. A faulty peer must not be
+//! able to crash this process through that trust, so its messages are checked again. The checks do not detect
+//! well-formed messages with false content.
+//!
+//! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
 use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
 use wukong_base::ids::{ChannelKey, ShardAddr};
@@ -21,7 +24,7 @@ fn is_valid_audience(uids: &[Text]) -> bool {
 }
 
 impl ShardMsg {
-    /// Whether the shard `from` of another node may have sent it to the shard `to`.
+    /// Returns whether a correct shard `from` on another node could have sent this message to the shard `to`.
     pub fn is_valid(&self, from: ShardAddr, to: ShardAddr) -> bool {
         match self {
             Self::Work(Work::Connect(event)) => event.conn.shard == from && are_valid_names([&event.uid]),
@@ -41,9 +44,9 @@ impl ShardMsg {
             Self::LeaderRequest(leader_request) => leader_request.request.is_valid(),
             Self::Response(ShardResponse::PushAck(ack)) => ack.id.reply_to.shard.node() == to.node(),
             Self::Response(response) => response.can_cross_nodes_unwrapped(),
-            // Only its asker knows what it should be.
+            // Only the requester knows which response to expect. It checks with `matches_request`.
             Self::LeaderResponse(_) => true,
-            // These stay within a process.
+            // These messages never leave a process.
             Self::Work(Work::Push(_))
             | Self::Request(_)
             | Self::Notification(
@@ -59,7 +62,7 @@ impl ShardMsg {
 }
 
 impl ShardResponse {
-    /// Whether it travels between nodes outside of a [`super::Told`].
+    /// Returns whether this response may travel between nodes without a [`super::LeaderResponse`] around it.
     const fn can_cross_nodes_unwrapped(&self) -> bool {
         matches!(
             self,
@@ -71,7 +74,7 @@ impl ShardResponse {
         )
     }
 
-    /// Whether it is of the kind of this question to a leader, and for whoever asked it.
+    /// Returns whether this response has the kind and the requester id that the given leader request expects.
     pub fn matches_request(&self, request: &ShardRequest) -> bool {
         match (request, self) {
             (ShardRequest::Membership { reply_to, .. }, Self::Membership { channel, .. }) => reply_to.id == *channel,
@@ -95,7 +98,7 @@ impl ShardRequest {
     fn is_valid(&self) -> bool {
         match self {
             Self::Membership { uid, channel, .. } => are_valid_names([uid]) && is_valid_channel(channel),
-            // Two rows are read for each user.
+            // The command reads two rows per user.
             Self::Memberships(memberships) => {
                 2 * memberships.uids.len() <= limits::READ_SET_MAX
                     && are_valid_names(&memberships.uids)
@@ -107,7 +110,7 @@ impl ShardRequest {
             Self::Event(job) => job.is_valid(),
             Self::Propose { slot, command, .. } => command.read_keys(*slot).len() <= limits::READ_SET_MAX,
             Self::Delete { channel, .. } => is_valid_channel(channel),
-            // A call is forwarded as its caller made it, and checked where it is served.
+            // An API request is forwarded unchanged and validated by the shard that serves it.
             Self::Call { .. } | Self::Online { .. } => true,
             Self::Invalidate { .. } | Self::Lease { .. } | Self::Heads { .. } | Self::Dirty { .. } => false,
             Self::Intercept(_) | Self::Token { .. } => false,

@@ -1,4 +1,7 @@
-//! The way of a message: mail that takes a credit of its target, which comes back when the target has dealt with it.
+//! Work messages, which carry logins and chat messages from one processing stage to the next.
+//!
+//! Each work message consumes one credit of its target shard. The target returns the credit after it has processed the
+//! message.
 
 use super::{ChannelRef, Forward, SlotPush};
 use crate::api::hooks::SendingDevice;
@@ -15,47 +18,55 @@ use wukong_proto::{Event, Flags, Setting, Text};
 use wukong_store::Record;
 use wukong_store::record::{Extras, ImportSource};
 
-/// The hops of a message. Each has credits of its own, and what one hop waits for is only ever a later one, so no
-/// two full queues can wait for each other.
+/// The processing stage that a work message belongs to.
+///
+/// Each class has its own credits, and a stage only ever waits for a later stage. Two full queues therefore cannot
+/// deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum WorkClass {
-    /// Owner → user authority.
+    /// Logins, from the owner to the user authority.
     Admit,
-    /// Owner → channel authority.
+    /// SENDs, from the owner to the channel authority.
     Route,
-    /// Channel authority → push queues.
+    /// Pushes, from the channel authority to the push queues.
     Push,
-    /// Push queues → owner.
+    /// Deliveries, from the push queues to the owner.
     Deliver,
 }
 
 impl WorkClass {
+    /// All classes, in stage order.
     pub const ALL: [Self; 4] = [Self::Admit, Self::Route, Self::Push, Self::Deliver];
 }
 
-/// Mail that takes a credit.
+/// A shard message that consumes one credit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Work {
-    /// Owner → user authority.
+    /// A login, sent by the owner to the user authority.
     Connect(Box<ConnectEvent>),
-    /// Owner → channel authority.
+    /// A SEND, sent by the owner to the channel authority.
     ChannelSend(Box<SendEvent>),
-    /// Channel authority → user authority: new messages for these users.
+    /// New messages for some users on a standalone node, sent by the channel authority to the user authority.
     Push(Box<Push>),
-    /// The same in a cluster.
+    /// New messages for some users in a cluster, sent by the channel authority to the user authority.
     SlotPush(Box<SlotPush>),
-    /// User authority → owner: one RECV, from the leader of the user's slot in this epoch. A node that is alone says 0 for both.
+    /// One RECV for a connection, sent by the user authority to the owner.
     Deliver {
+        /// The receiving connection.
         conn: ConnRef,
+        /// The message to deliver.
         #[serde(with = "wukong_base::shared")]
         delivery: Arc<Delivery>,
+        /// The slot of the connection's user. 0 on a standalone node.
         slot: SlotId,
+        /// The epoch in which the sender leads `slot`. 0 on a standalone node.
         epoch: Epoch,
     },
 }
 
 impl Work {
+    /// Returns the class whose credit this message consumes.
     #[must_use]
     pub const fn class(&self) -> WorkClass {
         match self {
@@ -67,62 +78,79 @@ impl Work {
     }
 }
 
-/// CONNECT, as the user authority needs it.
+/// The fields of a CONNECT frame that the user authority needs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConnectEvent {
+    /// The connection that wants to log in.
     pub conn: ConnRef,
+    /// The user to log in as.
     pub uid: Text,
+    /// The token that the client presented.
     pub token: Text,
+    /// The id that the client chose for its device.
     pub device_id: Text,
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
 }
 
-/// SEND on its way, payload already in clear.
+/// A SEND that is being processed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SendEvent {
+    /// The connection or API call that sent the message and receives the ack.
     pub conn: ConnRef,
-    /// Given at decode; the key of the owed ack.
+    /// The message id, assigned when the SEND was decoded. It is also the key of the pending ack.
     pub message_id: i64,
-    /// Absolute: every later stage uses what remains (docs/internals/architecture.md, "Rules that hold everywhere").
+    /// The absolute deadline of the SEND. Each later stage uses the time that remains (docs/internals/architecture.md).
     pub deadline: Instant,
+    /// The sender.
     pub from_uid: Text,
-    /// As sent by the client.
+    /// The channel id, as the client sent it.
     pub channel_id: Text,
+    /// The channel type.
     pub channel_type: u8,
-    /// Stored form; set by validation.
+    /// The channel in stored form. `None` until validation sets it.
     pub channel: Option<ChannelKey>,
+    /// The header flags, such as `no_persist` and `sync_once`.
     pub flags: Flags,
+    /// The setting bits of the SEND frame.
     pub setting: Setting,
+    /// The client's sequence number, which the SENDACK echoes.
     pub client_seq: u32,
+    /// The sender's deduplication key.
     pub client_msg_no: Text,
+    /// The stream number from the SEND frame. May be empty.
     pub stream_no: Text,
+    /// The lifetime of the message in seconds. 0 means that it never expires.
     pub expire: u32,
+    /// The topic of the message. May be empty.
     pub topic: Text,
+    /// The message body, already decrypted.
     pub payload: Bytes,
-    /// From the server itself (semantics 1.11, the system device).
+    /// Whether the server itself sends the message, as the system device (semantics 1.11).
     pub system: bool,
+    /// Rarely used fields, such as the audience. `None` if all have their default values.
     #[serde(with = "wukong_base::shared")]
     pub extras: Option<Arc<Extras>>,
-    /// For checkers, if there are any.
+    /// The sending device. It is set only if interceptors are configured.
     pub device: Option<Box<SendingDevice>>,
-    /// In a cluster its owner keeps it, and this is one attempt.
+    /// In a cluster, identifies this attempt. The owner buffers the SEND for retries.
     pub forward: Option<Forward>,
 }
 
 impl SendEvent {
-    /// What it was at another server, if it is imported.
+    /// Returns the message's metadata from its previous server, or `None` if the message is not imported.
     #[must_use]
     pub fn original(&self) -> Option<&ImportSource> {
         self.extras.as_ref()?.original.as_deref()
     }
 
-    /// About what it takes while it waits, and as an entry.
+    /// Returns the approximate size in bytes, both while queued and as a log entry.
     #[must_use]
     pub fn size(&self) -> usize {
         self.payload.len() + self.extras.as_ref().map_or(0, |e| e.size()) + limits::ENTRY_OVERHEAD
     }
 
-    /// The first step of its trail.
+    /// Returns the first step of the message's timeline.
     #[must_use]
     pub fn timeline_step(&self) -> TimelineStep<'_> {
         let kind = StepKind::Sent { channel_id: Snippet::from(&self.channel_id), channel_type: self.channel_type };
@@ -133,7 +161,10 @@ impl SendEvent {
         }
     }
 
-    /// The message as it is stored, without a place in a log. Takes the texts along, except the sender, who is still owed an ack.
+    /// Builds the record to store, without a seq.
+    ///
+    /// Moves the payload, the extras and the text fields out of `self`. `from_uid` is cloned instead, because the ack
+    /// still needs it.
     #[must_use]
     pub fn take_record(&mut self, now: WallTime, steady_ms: u64) -> Record {
         use core::mem::take;
@@ -157,29 +188,32 @@ impl SendEvent {
     }
 }
 
-/// A message on its way to recipients.
+/// A message that is being delivered to its recipients.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Delivery {
+    /// The message's channel, in stored form.
     pub channel: ChannelKey,
+    /// The message.
     pub record: Record,
-    /// The connection that must not receive it; none after a restart.
+    /// The connection that sent the message and must not receive it. `None` after a restart.
     pub origin: Option<ConnRef>,
-    /// Handed over once more after a restart: recipients may have it already.
+    /// Whether the message is delivered again after a restart, so that recipients may already have it.
     pub redelivered: bool,
-    /// It is no message but something that happened to one; the record says only that it is not stored.
+    /// If set, this delivery is an event of a message instead of a message. `record` then only marks it as not stored.
     pub event: Option<Box<Event>>,
-    /// That of its SEND, by which its latency is measured; none if it was read from the log.
+    /// The deadline of the original SEND, from which the delivery latency is measured. `None` if the message was read
+    /// from the log.
     pub deadline: Option<Instant>,
 }
 
 impl Delivery {
-    /// A message that is handed on for the first time, to everybody but the connection it came from.
+    /// Creates the first delivery of a message. It goes to all connections of the recipients except `origin`.
     #[must_use]
     pub const fn message(channel: ChannelKey, record: Record, origin: Option<ConnRef>) -> Self {
         Self { channel, record, origin, redelivered: false, event: None, deadline: None }
     }
 
-    /// The same for the message of a SEND that is still under way.
+    /// Creates the first delivery of a message whose SEND is still in flight, with the SEND's origin and deadline.
     #[must_use]
     pub const fn from_send(channel: ChannelKey, record: Record, send: &SendEvent) -> Self {
         Self {
@@ -192,7 +226,8 @@ impl Delivery {
         }
     }
 
-    /// Bytes that it takes on a connection, about: the payload grows by a third, and JSON names its fields.
+    /// Returns the approximate encoded size on a connection, in bytes. It allows for base64, which adds a third to the
+    /// payload, and for JSON field names.
     #[must_use]
     pub fn size(&self) -> u32 {
         let r = &self.record;
@@ -205,14 +240,17 @@ impl Delivery {
 /// Messages of one channel for the users of one shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Push {
-    /// The channel that is told when the push is accepted, and its number of it.
+    /// The channel to notify when the push is accepted.
     pub reply_to: Address<ChannelRef>,
+    /// The channel's number for the push, which the response echoes.
     pub number: u64,
+    /// The users to deliver to.
     #[serde(with = "wukong_base::shared")]
     pub uids: Arc<[Text]>,
+    /// The messages to deliver.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
 }
 
-/// Messages of one push, in seq order.
+/// The messages of one push, in seq order.
 pub type Deliveries = SmallVec<[Arc<Delivery>; 1]>;

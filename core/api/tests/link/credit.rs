@@ -1,4 +1,4 @@
-//! Flow control of a link (cluster-and-raft 4.21).
+//! Tests of the credit-based flow control of Raft links (cluster-and-raft 4.21).
 
 use super::pair::{A, B, Pair, chunk, group_item, replica};
 use bytes::Bytes;
@@ -12,11 +12,11 @@ use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// So many bytes in a class.
+    /// A sends an item with a body of this many bytes in a class.
     Send(LinkClass, usize),
-    /// The oldest frames of a class arrive.
+    /// This many of the oldest in-flight frames of a class arrive at B.
     Arrive(LinkClass, usize),
-    /// What B has to say arrives at A.
+    /// B's frames, which return credit, arrive at A.
     Credit,
 }
 
@@ -38,7 +38,7 @@ fn item(class: LinkClass, number: u64, size: usize) -> Item {
     match class {
         LinkClass::Control => group_item(A, 1, Message::ReadReq { ctx: number }),
         LinkClass::Bulk => chunk(1, number, size),
-        LinkClass::ShardMsg => unreachable!("no class of groups"),
+        LinkClass::ShardMsg => unreachable!("shard messages do not use Raft links"),
         LinkClass::Data => {
             let body = Body::Data(Bytes::from(vec![3; size]));
             let items = vec![LogItem::Entry(Entry { index: number, epoch: Epoch(1), body })];
@@ -53,11 +53,11 @@ fn window(class: LinkClass) -> usize {
         LinkClass::Control => limits::LINK_CONTROL_WINDOW,
         LinkClass::Data => limits::LINK_DATA_WINDOW,
         LinkClass::Bulk => limits::LINK_BULK_WINDOW,
-        LinkClass::ShardMsg => unreachable!("no class of groups"),
+        LinkClass::ShardMsg => unreachable!("shard messages do not use Raft links"),
     }
 }
 
-/// Frames of A on their way, and what was sent and has arrived.
+/// The frames in flight from A to B, and the items sent and received so far. Each array is indexed by class.
 struct Wire {
     pair: Pair,
     queues: [VecDeque<Bytes>; 3],
@@ -73,7 +73,7 @@ impl Wire {
         }
         for class in LinkClass::RAFT {
             let bytes: usize = self.queues[class as usize].iter().map(Bytes::len).sum();
-            assert!(bytes <= window(class), "{class:?}: {bytes} bytes under way");
+            assert!(bytes <= window(class), "{class:?}: {bytes} bytes in flight exceed the window");
         }
     }
 
@@ -87,7 +87,7 @@ impl Wire {
 
     fn credit(&mut self) {
         for (class, frame) in self.pair.frames_of_b() {
-            assert_eq!(class, LinkClass::Control, "credit rides in small frames");
+            assert_eq!(class, LinkClass::Control, "credit must be returned in control frames");
             self.pair.deliver_to_a(&frame);
         }
         self.flush();
@@ -97,7 +97,7 @@ impl Wire {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
-    /// Never more than the window is under way, and when everything that left has arrived, everything that was sent has.
+    /// The bytes in flight never exceed the window, and all items arrive once all frames are delivered.
     #[test]
     fn windows_are_respected_and_all_items_arrive(actions in actions()) {
         let mut wire = Wire { pair: Pair::new(), queues: Default::default(), sent: Default::default(), arrived: Default::default() };
@@ -107,7 +107,7 @@ proptest! {
                     let item = item(class, number, size);
                     wire.sent[class as usize].push(item.clone());
                     wire.pair.send([item]);
-                    // What the queues cannot hold is another test's concern.
+                    // Queue overflow is covered by another test.
                     if wire.pair.a.counters().dropped_full > 0 {
                         return Ok(());
                     }
@@ -126,7 +126,8 @@ proptest! {
     }
 }
 
-/// Both sides are out of credit in class Control: what says so is exempt, or neither would ever speak again.
+/// Frames that only return credit need no credit. Otherwise a link would deadlock when both sides run out of control
+/// credit.
 #[test]
 fn credit_updates_need_no_credit() {
     let mut pair = Pair::new();
@@ -140,7 +141,7 @@ fn credit_updates_need_no_credit() {
         (0..200).for_each(|slot| pair.b.send(A, SlotId(0), long(slot, B)));
         let (from_a, from_b) = (pair.frames_of_a(), pair.frames_of_b());
         waits = pair.a.counters().credit_waits + pair.b.counters().credit_waits;
-        // Delivered only at the end: until then both are under way.
+        // Keep the frames of both sides in flight until both have run out of credit.
         in_flight.extend(from_a.into_iter().map(|(_, frame)| (true, frame)));
         in_flight.extend(from_b.into_iter().map(|(_, frame)| (false, frame)));
     }
@@ -149,6 +150,6 @@ fn credit_updates_need_no_credit() {
         if from_a { drop(pair.deliver_to_b(&frame)) } else { drop(pair.deliver_to_a(&frame)) }
     }
     pair.exchange();
-    assert!(pair.a.counters().items_out > sent, "what waited has left");
+    assert!(pair.a.counters().items_out > sent, "queued items must be sent after credit returns");
     assert_eq!(pair.a.counters().items_out, pair.b.counters().items_in);
 }

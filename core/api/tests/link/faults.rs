@@ -1,4 +1,5 @@
-//! Loss, repetition, reordering, links that break, processes that end: what arrives was sent, and each group's in order.
+//! Tests Raft links under frame loss, duplication, reordering, reconnects and restarts. Every received item must have
+//! been sent, and the items of each group must stay in order.
 
 use super::pair::{A, B, CLUSTER, frames, process, replica};
 use bytes::Bytes;
@@ -14,21 +15,24 @@ const SLOTS: u16 = 12;
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// One step of a node: rows of these slots, of which some changed more than their counters.
+    /// A node runs one step and sends a heartbeat or fetch for some slots.
     Send {
         from: NodeId,
+        /// A bitmap of the slots that send.
         slots: u16,
+        /// A bitmap of the slots whose high watermark also advances.
         changed: u16,
+        /// A slot that additionally sends a message that cannot be packed.
         busy: Option<u16>,
     },
     /// The oldest frame arrives.
     Arrive,
-    /// Any frame arrives, before older ones.
+    /// A random frame arrives, possibly before older frames.
     Reorder(prop::sample::Index),
-    /// Any frame arrives, and will again.
+    /// A random frame arrives and stays in flight, so that it arrives again.
     Duplicate(prop::sample::Index),
     Lose(prop::sample::Index),
-    /// A node opens its link anew; the other one may not have noticed.
+    /// A node reopens its link. The other node may not notice.
     Reconnect(NodeId),
     Restart(NodeId),
 }
@@ -59,7 +63,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
 struct Node {
     links: Links,
     incarnation: u64,
-    /// Counters of each slot's beats (A) or fetches (B), and what else they say.
+    /// The (seq, high watermark) of each slot's heartbeats (node A) or fetches (node B).
     rows: [(u64, u64); SLOTS as usize],
     ctx: u64,
 }
@@ -70,7 +74,7 @@ struct InFlightFrame {
     frame: Bytes,
 }
 
-/// Everything that was said by a node about a slot, and up to where it was heard.
+/// For each node and slot: all items sent, and the index after the last item received.
 type SentItems = BTreeMap<(NodeId, u16), (Vec<Item>, usize)>;
 
 struct World {
@@ -163,7 +167,7 @@ impl World {
         let mut out = Vec::new();
         node.links.flush(Instant(0), &mut out);
         for output in out {
-            let Output::Frame { frame, .. } = output else { panic!("nothing breaks a link here: {output:?}") };
+            let Output::Frame { frame, .. } = output else { panic!("unexpected link reset: {output:?}") };
             self.in_flight.push(InFlightFrame { from, incarnation, frame });
         }
     }
@@ -171,13 +175,13 @@ impl World {
     fn arrive(&mut self, from: NodeId, incarnation: u64, frame: &Bytes) {
         let to = other(from);
         let mut items = Vec::new();
-        self.node(to).links.receive(from, Incarnation(incarnation), frame, &mut items).expect("a frame of our own");
+        self.node(to).links.receive(from, Incarnation(incarnation), frame, &mut items).expect("a generated frame should decode");
         self.received += items.len();
         for item in items {
-            let Item::Group { group: Group::Slot(slot), .. } = &item else { panic!("never sent: {item:?}") };
-            let (sent, received) = self.sent.get_mut(&(from, slot.0)).expect("something was said of that slot");
+            let Item::Group { group: Group::Slot(slot), .. } = &item else { panic!("received an item that was never sent: {item:?}") };
+            let (sent, received) = self.sent.get_mut(&(from, slot.0)).expect("a received slot should have sent items");
             let at = sent[*received..].iter().position(|s| *s == item);
-            *received += 1 + at.unwrap_or_else(|| panic!("not sent, or late: {item:?}"));
+            *received += 1 + at.unwrap_or_else(|| panic!("item was not sent or arrived out of order: {item:?}"));
         }
         self.flush(to);
     }
@@ -230,7 +234,7 @@ proptest! {
     fn received_items_were_sent_and_keep_order(actions in actions()) {
         let mut world = World::new();
         actions.iter().for_each(|action| world.run(action));
-        // Both links are opened anew: from then on all is said in full, then by digest, and all arrives.
+        // Reopen both links. Rows are then sent in full at first and by digest afterward, and all must arrive.
         world.deliver_all();
         world.up(A);
         world.up(B);
@@ -247,7 +251,7 @@ proptest! {
     }
 }
 
-/// The same without faults: nothing is lost, and the lists are offered once.
+/// Without faults, no item is lost and each node offers its row list only once.
 #[test]
 fn fault_free_link_offers_list_once() {
     let mut world = World::new();

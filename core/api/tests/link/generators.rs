@@ -1,4 +1,4 @@
-//! Generators of everything that a link carries.
+//! Proptest strategies for all items that a Raft link carries.
 
 use super::pair::{A, B, replica};
 use bytes::Bytes;
@@ -117,7 +117,8 @@ fn fetch() -> impl Strategy<Value = Fetch> {
     )
 }
 
-/// Every kind of message, by number. A kind that is missing here fails `every_kind_is_generated`.
+/// The number of Raft message kinds that `message` generates. `every_kind_is_generated` fails if a number has no kind
+/// of its own.
 pub const MESSAGE_KINDS: usize = 22;
 
 pub fn message(kind: usize) -> BoxedStrategy<Message> {
@@ -177,7 +178,7 @@ fn group() -> impl Strategy<Value = Group> {
     ]
 }
 
-/// To the process that runs on B now, or to a store that was there before.
+/// Generates a replica on node B: either its current store or a previous one.
 fn addressee() -> impl Strategy<Value = Replica> {
     prop_oneof![3 => Just(replica(B)), 1 => any::<u128>().prop_map(|s| Replica { node: B, store: StoreId(s) })]
 }
@@ -215,7 +216,7 @@ fn anti_entropy_msg() -> impl Strategy<Value = anti_entropy::AntiEntropyMsg> {
     ]
 }
 
-/// Any item from A (incarnation 1) to B.
+/// Generates any item from A (incarnation 1) to B.
 pub fn item() -> impl Strategy<Value = Item> {
     let any_message = (0..MESSAGE_KINDS).prop_flat_map(message);
     prop_oneof![

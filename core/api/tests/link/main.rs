@@ -1,4 +1,5 @@
-//! Links between nodes (cluster-and-raft 4.20, 4.21, 4.26): what is sent arrives as it was sent, or not at all.
+//! Tests of the Raft links between nodes (cluster-and-raft 4.20, 4.21, 4.26). An item must arrive unchanged or not at
+//! all.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -18,10 +19,10 @@ use wukong_api::ids::{Incarnation, LinkClass, SlotId};
 use wukong_api::link::Item;
 
 fn class_number(item: &Item) -> usize {
-    LinkClass::ALL.iter().position(|c| *c == item.class()).expect("one of all")
+    LinkClass::ALL.iter().position(|c| *c == item.class()).expect("`LinkClass::ALL` should list every class")
 }
 
-/// By group and class, in order.
+/// Splits items by group and class, and keeps the order within each list.
 fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
     let mut groups: Vec<(String, Vec<Item>)> = Vec::new();
     for item in items {
@@ -42,15 +43,15 @@ fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
 fn every_kind_is_generated() {
     let mut runner = TestRunner::deterministic();
     let names: BTreeSet<&str> = (0..generators::MESSAGE_KINDS)
-        .map(|kind| generators::message(kind).new_tree(&mut runner).expect("a message").current().name())
+        .map(|kind| generators::message(kind).new_tree(&mut runner).expect("the strategy should generate a message").current().name())
         .collect();
-    assert_eq!(names.len(), generators::MESSAGE_KINDS, "each number is another kind: {names:?}");
+    assert_eq!(names.len(), generators::MESSAGE_KINDS, "each number must generate a different kind: {names:?}");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// Encoding and decoding give back every item, each group's in order.
+    /// Encoding and decoding preserve every item, and the order within each group.
     #[test]
     fn items_round_trip_in_group_order(items in vec(generators::item(), 1..40), steps in vec(1..10_usize, 1..10)) {
         let mut pair = Pair::new();
@@ -67,7 +68,7 @@ proptest! {
         prop_assert_eq!(by_group(&arrived), by_group(&items));
     }
 
-    /// Whatever comes in is refused or read, never a panic, and a frame that was changed brings nothing down.
+    /// Corrupted, truncated and random frames are either decoded or rejected, and never cause a panic.
     #[test]
     fn malformed_frames_do_not_panic(
         items in vec(generators::item(), 0..5),
@@ -96,7 +97,7 @@ proptest! {
     }
 }
 
-/// 64 slot groups, led half here and half there, ten beats a second.
+/// Simulates 64 idle slot groups for 10 s, at ten heartbeats per second. A leads the groups and B follows.
 #[test]
 fn idle_groups_use_little_bandwidth() {
     let mut pair = Pair::new();
@@ -115,9 +116,9 @@ fn idle_groups_use_little_bandwidth() {
     let frames = a.frames_out - before.0.frames_out + b.frames_out - before.1.frames_out;
     let bytes = a.bytes_out - before.0.bytes_out + b.bytes_out - before.1.bytes_out;
     assert_eq!(frames, 200);
-    assert_eq!(a.lists_offered + b.lists_offered, 2, "one list of beats, one of fetches");
+    assert_eq!(a.lists_offered + b.lists_offered, 2, "expected one list of heartbeats and one of fetches");
     assert_eq!((a.digests_missed, b.digests_missed), (0, 0));
-    // The target is 5 KB/s with beats both ways, which doubles this.
+    // The target is 5 KB/s with heartbeats in both directions, which is twice the traffic of this test.
     assert!(bytes < 20_000, "{bytes} bytes in 10 s");
 }
 
@@ -129,6 +130,6 @@ fn each_peer_shard_gets_its_own_frame() {
         a.send(B, SlotId(slot), heartbeat(slot, 1, 1));
     }
     let frames = pair::frames(&mut a, wukong_api::time::Instant(0));
-    let shards: Vec<u8> = frames.iter().map(|(_, f)| wukong_proto::peer::frame_shard(f).expect("ours")).collect();
-    assert_eq!(shards, [0, 1, 2, 3], "one frame for each shard of the peer");
+    let shards: Vec<u8> = frames.iter().map(|(_, f)| wukong_proto::peer::frame_shard(f).expect("the frame should name a shard")).collect();
+    assert_eq!(shards, [0, 1, 2, 3], "expected one frame per remote shard");
 }

@@ -1,4 +1,4 @@
-//! Two nodes with one shard each, and what lies between them.
+//! Test fixture: two linked nodes, A and B, with one shard each.
 
 use bytes::Bytes;
 use wukong_api::ids::{Epoch, Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, StoreId};
@@ -25,7 +25,7 @@ pub fn links(node: NodeId, incarnation: u64) -> Links {
     Links::new(replica(node), Incarnation(incarnation), CLUSTER, 1, ShardId(0))
 }
 
-/// From A's first process to B's, or the other way.
+/// Wraps a message from `from` (incarnation 1) to the other node.
 pub fn envelope(from: NodeId, message: Message) -> Envelope {
     let to = if from == A { B } else { A };
     Envelope { from: replica(from), to: replica(to), from_incarnation: Incarnation(1), epoch: Epoch(3), message }
@@ -43,12 +43,12 @@ pub fn fetch(slot: u16, seq: u64) -> Item {
     group_item(B, slot, Message::Fetch(Fetch { seq, heartbeat_seq: seq, ..Fetch::default() }))
 }
 
-/// A chunk of a snapshot: class Bulk.
+/// Returns a snapshot chunk, which travels in the bulk class.
 pub fn chunk(slot: u16, id: u64, bytes: usize) -> Item {
     group_item(A, slot, Message::SnapshotChunk { id, offset: 0, bytes: Bytes::from(vec![7; bytes]), last: false })
 }
 
-/// Both ends of a link that loses nothing.
+/// Both ends of a lossless link.
 pub struct Pair {
     pub now: Instant,
     pub a: Links,
@@ -67,7 +67,7 @@ impl Pair {
         items.into_iter().for_each(|item| self.a.send(B, SlotId(0), item));
     }
 
-    /// Frames of A, each with its class.
+    /// Flushes A and returns its frames, each with its class.
     pub fn frames_of_a(&mut self) -> Vec<(LinkClass, Bytes)> {
         frames(&mut self.a, self.now)
     }
@@ -78,17 +78,18 @@ impl Pair {
 
     pub fn deliver_to_b(&mut self, frame: &Bytes) -> Vec<Item> {
         let mut items = Vec::new();
-        self.b.receive(A, Incarnation(1), frame, &mut items).expect("a frame of our own");
+        self.b.receive(A, Incarnation(1), frame, &mut items).expect("a generated frame should decode");
         items
     }
 
     pub fn deliver_to_a(&mut self, frame: &Bytes) -> Vec<Item> {
         let mut items = Vec::new();
-        self.a.receive(B, Incarnation(1), frame, &mut items).expect("a frame of our own");
+        self.a.receive(B, Incarnation(1), frame, &mut items).expect("a generated frame should decode");
         items
     }
 
-    /// Exchanges frames until both sides are silent; what reached A, and what reached B.
+    /// Exchanges frames until neither side has any left. Returns the items that A received and the items that B
+    /// received.
     pub fn exchange(&mut self) -> (Vec<Item>, Vec<Item>) {
         let (mut at_a, mut at_b) = (Vec::new(), Vec::new());
         loop {
@@ -108,7 +109,7 @@ pub fn frames(links: &mut Links, now: Instant) -> Vec<(LinkClass, Bytes)> {
     out.into_iter()
         .map(|o| match o {
             Output::Frame { class, frame, .. } => (class, frame),
-            Output::Reset { .. } => panic!("the link was reset"),
+            Output::Reset { .. } => panic!("unexpected link reset"),
         })
         .collect()
 }

@@ -1,4 +1,4 @@
-//! One rule each.
+//! Example-based tests of Raft links. Each test checks one rule.
 
 use super::pair::{
     A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
@@ -63,14 +63,14 @@ fn items_without_link_are_dropped_and_counted() {
     a.on_link_up(process(B, 1, 1));
     a.send(B, SLOT, heartbeat(1, 2, 1));
     a.on_link_down(B, Incarnation(9));
-    assert!(a.process(B).is_some(), "another process than that one is up");
+    assert!(a.process(B).is_some(), "closing another incarnation's link must not affect this link");
     a.on_link_down(B, Incarnation(1));
     a.send(B, SLOT, heartbeat(1, 3, 1));
     assert!(frames(&mut a, Instant(0)).is_empty());
     assert_eq!((a.counters().dropped_not_up, a.counters().dropped_reset), (2, 1));
 }
 
-/// What is newer than a link's version is not sent by it; there is only version 1 so far.
+/// Only wire version 1 exists so far, so the test uses a link with version 0.
 #[test]
 fn link_drops_items_newer_than_its_wire_version() {
     let mut a = links(A, 1);
@@ -91,7 +91,7 @@ fn items_from_other_processes_are_not_sent() {
     assert_eq!(pair.a.counters().dropped_foreign, 2);
 }
 
-/// A message to a store that was on that node before reaches the node with the name of that store.
+/// A message for a store that was previously on a node arrives with that store's id, not the current one.
 #[test]
 fn target_store_id_is_preserved() {
     let mut pair = Pair::new();
@@ -111,25 +111,25 @@ fn misaddressed_and_stale_frames_are_dropped_and_counted() {
 
     let mut other_cluster = Links::new(replica(B), Incarnation(1), CLUSTER + 1, 1, ShardId(0));
     other_cluster.on_link_up(process(A, 1, 1));
-    other_cluster.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    other_cluster.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     let mut restarted = links(B, 2);
     restarted.on_link_up(process(A, 1, 1));
-    restarted.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    restarted.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     let mut knows_newer_peer = links(B, 1);
     knows_newer_peer.on_link_up(process(A, 2, 1));
-    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     knows_newer_peer.on_link_up(process(A, 1, 1));
-    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     let mut unlinked = links(B, 1);
-    unlinked.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    unlinked.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     let mut other_shard = Links::new(replica(B), Incarnation(1), CLUSTER, 2, ShardId(1));
     other_shard.on_link_up(process(A, 1, 1));
-    other_shard.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    other_shard.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
 
     assert_eq!(received, []);
     assert_eq!(other_cluster.counters().frames_other_cluster, 1);
     assert_eq!(restarted.counters().frames_misrouted, 1);
-    assert_eq!(knows_newer_peer.counters().frames_old_sender, 2, "a newer process of that store is known");
+    assert_eq!(knows_newer_peer.counters().frames_old_sender, 2, "frames of an older incarnation must be dropped");
     assert_eq!(unlinked.counters().frames_not_up, 1);
     assert_eq!(other_shard.counters().frames_misrouted, 1);
     assert_eq!(pair.deliver_to_b(&frame), [heartbeat(1, 1, 1)]);
@@ -137,7 +137,7 @@ fn misaddressed_and_stale_frames_are_dropped_and_counted() {
     assert_eq!(pair.b.counters().frames_stale, 1);
 }
 
-/// The wiped disk of a node is another store, and counts its processes from 1 again.
+/// A node whose disk was wiped has a new store id, and its incarnations start at 1 again.
 #[test]
 fn new_store_may_restart_incarnation_at_one() {
     let mut a = links(A, 1);
@@ -154,15 +154,15 @@ fn unknown_kinds_are_refused_and_unknown_fields_are_skipped() {
     let frame = pair.frames_of_a().remove(0).1;
     let mut longer = BytesMut::from(&frame[..]);
     longer.put_slice(&[0xC2, 0x3E, 3, 1, 2, 3]);
-    assert_eq!(pair.deliver_to_b(&longer.freeze()), [heartbeat(1, 1, 1)], "field 1000 means nothing here");
+    assert_eq!(pair.deliver_to_b(&longer.freeze()), [heartbeat(1, 1, 1)], "the unknown field 1000 must be skipped");
 
-    let mut read = decode_frame(&frame).expect("ours");
+    let mut read = decode_frame(&frame).expect("a generated frame should decode");
     read.head.seq += 1;
     read.items.push(peer::Item { kind: None });
     let mut received = vec![heartbeat(9, 9, 9)];
     let refused = pair.b.receive(A, Incarnation(1), &encode_frame(&read), &mut received);
     assert_eq!((refused, received), (Err(FrameError::Version), vec![heartbeat(9, 9, 9)]));
-    assert_eq!(resets(&mut pair.b, Instant(0)), reset_of(A), "the link is of no use");
+    assert_eq!(resets(&mut pair.b, Instant(0)), reset_of(A), "an unknown kind must reset the link");
     assert!(pair.b.process(A).is_none());
 }
 
@@ -179,7 +179,7 @@ fn frame_with_unknown_format_is_refused() {
     ] {
         assert_eq!(pair.b.receive(A, Incarnation(1), &bytes.into(), &mut received), Err(error));
     }
-    let class = encode_frame(&Frame { class: 3, ..decode_frame(&sample_frame()).expect("ours") });
+    let class = encode_frame(&Frame { class: 3, ..decode_frame(&sample_frame()).expect("a generated frame should decode") });
     pair.b.on_link_up(process(A, 1, 1));
     assert_eq!(pair.b.receive(A, Incarnation(1), &class, &mut received), Err(FrameError::Version));
 }
@@ -203,12 +203,12 @@ fn packed_heartbeats_keep_order_within_group() {
         heartbeat(1, 4, 1),
     ];
     pair.send(items.clone());
-    assert_eq!(pair.frames_of_a().len(), 1, "one step, one frame");
+    assert_eq!(pair.frames_of_a().len(), 1, "one step must produce one frame");
     pair.send(items.clone());
     assert_eq!(pair.exchange().1, items);
 }
 
-/// A full queue of snapshots and of items holds up neither the class before it.
+/// A bulk or data class that waits for credit does not block the classes with higher priority.
 #[test]
 fn link_classes_do_not_block_each_other() {
     let mut pair = Pair::new();
@@ -220,12 +220,12 @@ fn link_classes_do_not_block_each_other() {
     }
     pair.send([heartbeat(1, 1, 1)]);
     let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
-    assert_eq!(classes, [LinkClass::Control, LinkClass::Data], "bulk waits for credit");
+    assert_eq!(classes, [LinkClass::Control, LinkClass::Data], "only bulk should wait for credit");
     let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
-    assert_eq!(classes, [LinkClass::Data], "the rest of a window, in a frame of its own");
+    assert_eq!(classes, [LinkClass::Data], "the rest of the data window should follow in its own frame");
     pair.send([heartbeat(1, 2, 1), data(1, 20, 10)]);
     let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
-    assert_eq!(classes, [LinkClass::Control], "data waits too");
+    assert_eq!(classes, [LinkClass::Control], "data should now wait for credit too");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn full_data_queue_drops_oldest_items() {
     (0..count).for_each(|i| pair.send([data(1, i, 1_000_000)]));
     let (_, arrived) = pair.exchange();
     let dropped = pair.a.counters().dropped_full;
-    assert_eq!(dropped, count - 16, "16 MiB hold 16 of them");
+    assert_eq!(dropped, count - 16, "the 16 MiB queue should hold 16 items");
     assert_eq!(arrived, (dropped..count).map(|i| data(1, i, 1_000_000)).collect::<Vec<_>>());
 }
 
@@ -255,24 +255,24 @@ fn stalled_peer_is_reported_full_until_queue_drains() {
     (0..window as u64).for_each(|i| pair.send([data(1, i, item_bytes)]));
     while !pair.frames_of_a().is_empty() {}
     let poll_backpressure = |links: &mut Links| (links.full_peers().to_vec(), links.take_drained());
-    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "a window of it left at once");
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "one window of data should be sent immediately");
     let mut sent = 0;
     while pair.a.full_peers().is_empty() {
         pair.send([data(1, sent, item_bytes)]);
         sent += 1;
-        assert!(sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX, "long before anything is dropped");
+        assert!(sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX, "the peer must be reported full before the queue overflows");
     }
     assert_eq!(poll_backpressure(&mut pair.a), (vec![B], false));
-    assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.full_peers()), (vec![], &[B][..]), "there is no credit");
+    assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.full_peers()), (vec![], &[B][..]), "no frame may be sent without credit");
     pair.a.on_link_down(B, Incarnation(1));
     assert_eq!(frames(&mut pair.a, Instant(0)), []);
-    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "the link ended");
-    assert_eq!(poll_backpressure(&mut pair.a), (vec![], false), "said once");
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "closing the link must drain the peer");
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], false), "a drain must be reported only once");
     pair.a.on_link_up(process(B, 1, 1));
     (0..8).for_each(|i| pair.send([data(1, i, item_bytes)]));
     assert_eq!(pair.a.full_peers(), [B]);
     pair.exchange();
-    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "all arrived");
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "delivering all items must drain the peer");
     assert_eq!(pair.a.counters().dropped_full, 0);
 }
 
@@ -290,7 +290,7 @@ fn full_control_queue_resets_link() {
     assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.counters().resets), (vec![], 1));
     pair.a.on_link_up(process(B, 1, 1));
     pair.send([heartbeat(1, 1, 1)]);
-    assert_eq!(pair.exchange().1, [heartbeat(1, 1, 1)], "a new link starts over");
+    assert_eq!(pair.exchange().1, [heartbeat(1, 1, 1)], "a new link must work after the reset");
 }
 
 #[test]
@@ -307,7 +307,6 @@ fn link_is_reset_after_credit_stall_timeout() {
     assert_eq!(pair.a.deadline(), Instant::NEVER);
 }
 
-/// What a peer says of an older session of mine gives no credit to the newer one.
 #[test]
 fn credit_from_previous_session_is_ignored() {
     let mut pair = Pair::new();
@@ -322,7 +321,7 @@ fn credit_from_previous_session_is_ignored() {
     pair.a.on_link_up(process(B, 1, 1));
     let second = fill(&mut pair);
     pair.deliver_to_a(&credit);
-    assert_eq!(pair.frames_of_a(), [], "the window of this session is full");
+    assert_eq!(pair.frames_of_a(), [], "the window of the new session must still be full");
     for (_, frame) in second {
         pair.deliver_to_b(&frame);
     }
@@ -331,7 +330,7 @@ fn credit_from_previous_session_is_ignored() {
     assert_eq!(pair.frames_of_a().len(), 1);
 }
 
-/// A peer that keeps another list than it is asked for says so, delivers nothing wrong, and is sent everything.
+/// A peer that does not have the referenced row list reports the miss, delivers no wrong rows, and receives a new list.
 #[test]
 fn list_is_resent_after_digest_miss() {
     let mut pair = Pair::new();
@@ -339,10 +338,10 @@ fn list_is_resent_after_digest_miss() {
     let mut without_list = pair.b.clone();
     pair.send(round(1));
     pair.exchange();
-    // Any frame back says that the list is kept.
+    // Any frame from B acknowledges the list.
     pair.b.send(A, SLOT, fetch(1, 1));
     pair.exchange();
-    // Its frames go on with the numbers of the process that it stands for.
+    // Advance the frame numbers of the replacement for B, so that A does not drop its frames as stale.
     for _ in 0..5 {
         without_list.send(A, SLOT, fetch(1, 1));
         frames(&mut without_list, pair.now);
@@ -350,7 +349,7 @@ fn list_is_resent_after_digest_miss() {
     pair.b = without_list;
     pair.send(round(2));
     let frame = pair.frames_of_a().remove(0).1;
-    assert!(frame.len() < 120, "a digest, not ten beats: {} bytes", frame.len());
+    assert!(frame.len() < 120, "expected a digest instead of ten heartbeats, got {} bytes", frame.len());
     assert_eq!(pair.deliver_to_b(&frame), []);
     assert_eq!(pair.b.counters().digests_missed, 1);
     let (_, nothing) = pair.exchange();
@@ -360,7 +359,7 @@ fn list_is_resent_after_digest_miss() {
     assert_eq!(pair.a.counters().lists_offered, 2);
 }
 
-/// Groups that beat out of step, and groups that are busy, cost their own bytes and no more lists.
+/// Groups that are busy or send heartbeats at different times cost extra bytes, but rarely cause a new row list.
 #[test]
 fn few_busy_groups_rarely_trigger_new_list() {
     let mut pair = Pair::new();

@@ -1,4 +1,4 @@
-//! The address of a shard among all processes of a cluster.
+//! The cluster-wide address of a shard.
 
 use super::{Incarnation, NodeId, ShardId};
 use core::fmt;
@@ -7,56 +7,64 @@ use serde::{Deserialize, Serialize};
 const SHARD_BITS: u32 = 4;
 const INCARNATION_BITS: u32 = 50;
 
-/// Node (10 bits), incarnation (50) and shard (4). It names the process because numbers of connections, calls and channels begin anew in
-/// each: a late answer must not meet whoever has that number now.
+/// The address of a shard. From the most significant bit: node id (10 bits), incarnation (50 bits), shard id (4 bits).
+///
+/// The address includes the incarnation because the ids of connections, calls and channels start over in each process.
+/// A late response must not reach the object that has the same id in a newer process.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardAddr(pub u64);
 
 impl ShardAddr {
-    /// Of a slot whose leader is not known. It has no credit, and mail to it is dropped.
+    /// The address of an unknown slot leader. It has no credit, and messages sent to it are dropped.
     pub const NONE: Self = Self(0);
 
+    /// Returns the address of `shard` in the given process. Only the low 50 bits of `incarnation` are used.
     #[must_use]
     pub const fn new(node: NodeId, incarnation: Incarnation, shard: ShardId) -> Self {
         let process = (node.0 as u64) << INCARNATION_BITS | incarnation.0 & ((1 << INCARNATION_BITS) - 1);
         Self(process << SHARD_BITS).with_shard(shard)
     }
 
+    /// Returns the node on which the shard runs.
     #[must_use]
     pub const fn node(self) -> NodeId {
         NodeId((self.0 >> (INCARNATION_BITS + SHARD_BITS)) as u16)
     }
 
+    /// Returns the low 50 bits of the incarnation of the shard's process.
     #[must_use]
     pub const fn incarnation(self) -> Incarnation {
         Incarnation(self.0 >> SHARD_BITS & ((1 << INCARNATION_BITS) - 1))
     }
 
-    /// Stands for whoever asked the question that this shard has taken under this number, from 1 on. No node has the id 0.
+    /// Returns a placeholder address for the requester of an inbound leader request.
+    ///
+    /// `request_id` is the id, starting at 1, under which this shard accepted the request. The placeholder has node id
+    /// 0, which no real node uses.
     #[must_use]
     pub const fn for_request(request_id: u64) -> Self {
         Self(request_id)
     }
 
-    /// The number, if this is [`Self::for_request`].
+    /// Returns the request id if this address was created by [`Self::for_request`].
     #[must_use]
     pub const fn request_id(self) -> Option<u64> {
         if self.node().0 == 0 && self.0 != 0 { Some(self.0) } else { None }
     }
 
-    /// Its number within its process.
+    /// Returns the id of the shard within its process.
     #[must_use]
     pub const fn id(self) -> ShardId {
         ShardId((self.0 % (1 << SHARD_BITS)) as u8)
     }
 
-    /// Another shard of the same process.
+    /// Returns the address of `shard` in the same process.
     #[must_use]
     pub const fn with_shard(self, shard: ShardId) -> Self {
         Self((self.0 >> SHARD_BITS << SHARD_BITS) + shard.0 as u64 % (1 << SHARD_BITS))
     }
 
-    /// Whether both are shards of one process.
+    /// Returns `true` if both shards belong to the same process.
     #[must_use]
     pub const fn is_same_process(self, other: Self) -> bool {
         self.0 >> SHARD_BITS == other.0 >> SHARD_BITS

@@ -1,30 +1,35 @@
-//! Channel ids: client form to stored form and back (semantics 4.2).
+//! Validation of uids and channel ids, and conversion between the id that a client sends and the stored id.
+//!
+//! The two forms differ for some channel types. For example, a client addresses a person channel by the other user's
+//! uid, but the stored id contains both uids (semantics 4.2).
 
 use crate::ids::{ChannelKey, channel_type};
 use crate::limits;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// The built-in sender of the server itself.
+/// The uid under which the server itself sends messages.
 pub const SYSTEM_UID: &str = "____system";
-/// Marks a send that originates in the server.
+/// The device id that marks a message as originating in the server.
 pub const SYSTEM_DEVICE: &str = "____device";
+/// The uid that logs in with the manager token.
 pub const MANAGER_UID: &str = "____manager";
-/// The command channel suffix.
+/// The suffix that turns a channel id into the id of its command channel.
 pub const CMD_SUFFIX: &str = "____cmd";
-/// The channel of commands that only reach who is online (1.10).
+/// The id of the channel for commands that reach only online users (semantics 1.10).
 pub const ONLINE_CMD: &str = "systemcmdonline";
 
-/// A uid or channel id must not contain these (semantics 1.12).
+/// Returns `true` if `s` contains `@`, `#` or `&`, which are not allowed in a uid or channel id (semantics 1.12).
 #[must_use]
 pub fn has_reserved(s: &str) -> bool {
     s.bytes().any(|b| matches!(b, b'@' | b'#' | b'&'))
 }
 
-/// Whether a uid may be used by a client or given to the API (semantics 1.12). The error says what is wrong.
+/// Checks that `uid` may be used by a client or passed to the API (semantics 1.12).
 ///
 /// # Errors
-/// It is blank, too long, or reserved.
+///
+/// Returns a message for the caller if the uid is blank, too long or reserved, or contains a reserved character.
 pub fn check_uid(uid: &str) -> Result<(), &'static str> {
     if uid.trim().is_empty() || uid.len() > limits::UID_MAX || has_reserved(uid) {
         return Err("a uid must be 1 to 120 bytes and must not contain @, # or &");
@@ -35,7 +40,9 @@ pub fn check_uid(uid: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Canonical id of the person channel of two uids: larger CRC-32 first, on equality the bytewise larger (4.2.1).
+/// Returns the stored id of the person channel between two users, `<uid>@<uid>` (semantics 4.2.1).
+///
+/// The uid with the larger CRC-32 comes first. If the checksums are equal, the bytewise larger uid comes first.
 #[must_use]
 pub fn compose(a: &str, b: &str) -> Text {
     let (ha, hb) = (crc32fast::hash(a.as_bytes()), crc32fast::hash(b.as_bytes()));
@@ -43,20 +50,22 @@ pub fn compose(a: &str, b: &str) -> Text {
     Text::concat([x, "@", y])
 }
 
-/// The two uids of a composed id; `None` unless there is exactly one `@` (4.2.2).
+/// Splits a composed id into its two uids. Returns `None` unless it has exactly one `@` (semantics 4.2.2).
 #[must_use]
 pub fn split(id: &str) -> Option<(&str, &str)> {
     let (a, b) = id.split_once('@')?;
     (!b.contains('@')).then_some((a, b))
 }
 
-/// The id without the command suffix.
+/// Returns `id` without the command channel suffix.
 #[must_use]
 pub fn base_id(id: &str) -> &str {
     id.strip_suffix(CMD_SUFFIX).unwrap_or(id)
 }
 
-/// The channel whose record and lists count: a command channel has none of its own (4.6.1).
+/// Returns the key of the channel whose record and lists apply to `key`.
+///
+/// A command channel has no record or lists of its own and uses those of its base channel (semantics 4.6.1).
 #[must_use]
 pub fn base_key(key: &ChannelKey) -> ChannelKey {
     let base = base_id(&key.id);
@@ -64,7 +73,7 @@ pub fn base_key(key: &ChannelKey) -> ChannelKey {
     ChannelKey { id, kind: key.kind }
 }
 
-/// The command channel of a stored id (4.2.8).
+/// Returns the id of the command channel that belongs to the stored id `id` (semantics 4.2.8).
 #[must_use]
 pub fn command_id(id: &str) -> Text {
     if id.ends_with(CMD_SUFFIX) {
@@ -73,27 +82,29 @@ pub fn command_id(id: &str) -> Text {
     Text::concat([id, CMD_SUFFIX])
 }
 
-/// The other party of a person channel; `uid` itself for a note to self.
+/// Returns the other participant of the person channel `id`, or `uid` itself for a user's own notes. Returns `None` if
+/// `id` is not a composed id.
 #[must_use]
 pub fn peer<'a>(id: &'a str, uid: &str) -> Option<&'a str> {
     let (a, b) = split(id)?;
     Some(if a == uid { b } else { a })
 }
 
-/// The online-command channel's id, and the uids that no client may name.
+/// Returns `true` for the ids that a client may not use as a channel id.
 fn is_reserved_id(id: &str) -> bool {
     id == ONLINE_CMD || id == MANAGER_UID || id == SYSTEM_DEVICE
 }
 
-/// Whether the part of an id may be given by a client: reserved characters aside, which depend on the type.
+/// Returns `true` if a client may use `part` as an id, or as one side of an id that contains `@`.
 fn is_valid_part(part: &str) -> bool {
     !part.is_empty() && !has_reserved(part)
 }
 
-/// Stored form of an id given by a client: who speaks, the id as sent, its type (4.2.3 to 4.2.10).
+/// Converts the channel `id` and type `kind` that the user `from` sent to the stored key (semantics 4.2.3 to 4.2.10).
 ///
 /// # Errors
-/// `ChannelIDError` for an id that breaks a rule, `NotSupportChannelType` for type 0.
+///
+/// Returns `ChannelIDError` if the id is invalid, and `NotSupportChannelType` for type 0.
 pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
     use channel_type as t;
     if kind == 0 {
@@ -105,7 +116,7 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
     }
     let id = match kind {
         t::PERSON if is_valid_part(id) => compose(from, id),
-        // A user names the agent; an agent names both (4.2.3).
+        // A user sends only the agent's uid; an agent sends the full `user@agent` id (semantics 4.2.3).
         t::AGENT if is_valid_part(id) && id.len() <= limits::UID_MAX => Text::concat([from, "@", id]),
         t::AGENT | t::COMMUNITY_TOPIC => match split(id) {
             Some((a, b)) if is_valid_part(a) && is_valid_part(b) => Text::from(id),
@@ -118,10 +129,15 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
     Ok(ChannelKey { id, kind })
 }
 
-/// Stored form of an id that a back end reads by: it may name the stored form itself, and a command channel (http-api 2.6, 4.7, 4.8).
+/// Converts the channel id in a backend's read request to the stored key (http-api 2.6, 4.7, 4.8).
+///
+/// Unlike [`stored_key`], this also accepts an id that is already in stored form, and the id of a command channel.
+/// `login_uid` is the user for whom the channel is read, and may be empty.
 ///
 /// # Errors
-/// As [`stored`].
+///
+/// Returns the same errors as [`stored_key`]. For a person channel, also returns `ChannelIDError` if the two
+/// participants cannot be determined or `login_uid` is not one of them.
 pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
     let base = base_id(id);
     if base.len() > limits::CHANNEL_ID_MAX {
@@ -129,14 +145,14 @@ pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<Channe
     }
     let composed = matches!(kind, channel_type::PERSON | channel_type::AGENT) && split(base).is_some();
     let mut key = if composed && login_uid.is_empty() {
-        let (a, b) = split(base).expect("just looked at");
+        let (a, b) = split(base).expect("a composed id contains exactly one @");
         if !is_valid_part(a) || !is_valid_part(b) {
             return Err(ReasonCode::CHANNEL_ID_ERROR);
         }
         let id = if kind == channel_type::PERSON { compose(a, b) } else { Text::from(base) };
         ChannelKey { id, kind }
     } else if composed && kind == channel_type::PERSON {
-        // Some back ends name the pair although they name the reader.
+        // Some backends send the composed id even though they also send `login_uid`.
         match split(base) {
             Some((a, b)) if a == login_uid || b == login_uid => ChannelKey { id: compose(a, b), kind },
             _ => return Err(ReasonCode::CHANNEL_ID_ERROR),
@@ -152,7 +168,9 @@ pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<Channe
     Ok(key)
 }
 
-/// Id of the temporary channel of exactly these users, in any order: the decimal FNV-1a 64 of their sorted uids (4.11.3).
+/// Returns the id of the temporary channel for exactly these users (semantics 4.11.3).
+///
+/// The id is the decimal 64-bit FNV-1a hash of the sorted, deduplicated and comma-separated uids.
 #[must_use]
 pub fn temp_channel_id(uids: &[Text]) -> Text {
     let mut sorted: Vec<&Text> = uids.iter().collect();
@@ -168,7 +186,7 @@ pub fn temp_channel_id(uids: &[Text]) -> Text {
     Text::from(alloc::format!("{hash}"))
 }
 
-/// The "channel" that a person's record and lists are kept under.
+/// Returns the channel key under which a user's own record and lists are stored.
 #[must_use]
 pub fn person_key(uid: &Text) -> ChannelKey {
     ChannelKey { id: uid.clone(), kind: channel_type::PERSON }
@@ -187,7 +205,7 @@ mod tests {
             assert!((x, y) == (a, b) || (x, y) == (b, a));
             assert_eq!(peer(&id, a), Some(b));
         }
-        // Equal CRC-32: the bytewise larger comes first, whatever the argument order.
+        // With equal CRC-32 values, the bytewise larger uid comes first, regardless of the argument order.
         assert_eq!(crc32fast::hash(b"plumless"), crc32fast::hash(b"buckeroo"));
         assert_eq!(&*compose("buckeroo", "plumless"), "plumless@buckeroo");
         assert_eq!(split("a@b@c"), None);
@@ -216,7 +234,7 @@ mod tests {
         assert_eq!(id("u", "v|1", 3), Ok("v|1".into()));
         assert_eq!(id("u", "c@t", 5), Ok("c@t".into()));
         assert_eq!(id("u", "c@t", 4), Err(ReasonCode::CHANNEL_ID_ERROR));
-        // A user names the agent, the agent the pair.
+        // A user sends only the agent's uid; the agent sends the full id.
         assert_eq!(id("u", "bot", 11), Ok("u@bot".into()));
         assert_eq!(id("bot", "u@bot", 11), Ok("u@bot".into()));
         let read = |uid: &str, id: &str, kind| stored_key_for_read(uid, id, kind).map(|k| k.id);

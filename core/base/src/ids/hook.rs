@@ -1,42 +1,49 @@
-//! Names of who is told and asked, and of what (docs/guide/hooks.md). Their numbers are in keys on disk.
+//! Identifiers of hook receivers, feeds, calls and dead letters (docs/guide/hooks.md).
+//!
+//! The numeric values of receivers and feed kinds are part of keys on disk and must not change.
 
 use super::SlotId;
 use core::fmt;
 use core::str::FromStr;
 use serde::{Deserialize, Serialize};
 
-/// Somebody outside the core who is told or asked.
+/// A component outside the core that receives hook calls, such as a webhook, a plugin or the search index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Receiver(pub u16);
 
 impl Receiver {
+    /// The main webhook.
     pub const WEBHOOK: Self = Self(0);
-    /// Takes the webhook's place for stored messages of agent channels.
+    /// The webhook that replaces [`Self::WEBHOOK`] for stored messages of agent channels.
     pub const AGENT_WEBHOOK: Self = Self(1);
+    /// The interceptor that is called before a message is accepted.
     pub const BEFORE_SEND: Self = Self(2);
+    /// The backend that validates login tokens.
     pub const TOKEN_CHECK: Self = Self(3);
+    /// The search index. In a cluster, the indexes of the nodes use consecutive ids starting here.
     pub const SEARCH: Self = Self(4);
-    /// Plugins have numbers from here on, each its own for good.
+    /// The first id for plugins. Each plugin keeps its id permanently.
     pub const FIRST_PLUGIN: Self = Self(16);
 }
 
-/// What a receiver may be told of.
+/// A kind of event that a receiver can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum FeedKind {
-    /// A message is stored: `msg.notify`, PersistAfter, the index of search.
+    /// A message was stored. Used by `msg.notify`, the plugin hook `PersistAfter` and the search index.
     Stored,
-    /// Recipients of a message are not online: `msg.offline`, Receive.
+    /// Some recipients of a message were offline. Used by `msg.offline` and the plugin hook `Receive`.
     Offline,
-    /// A connection came or went: `user.onlinestatus`.
+    /// A user's connection logged in or closed. Used by `user.onlinestatus`.
     Status,
-    /// A lane of a stream ended: `msg.stream`.
+    /// A lane of a stream ended. Used by `msg.stream`.
     Stream,
 }
 
 impl FeedKind {
+    /// All feed kinds, in declaration order.
     pub const ALL: [Self; 4] = [Self::Stored, Self::Offline, Self::Status, Self::Stream];
 
-    /// The name of its webhook, by which operators know it.
+    /// Returns the name of the webhook event, which is also the name shown to operators.
     #[must_use]
     pub const fn event(self) -> &'static str {
         match self {
@@ -48,22 +55,27 @@ impl FeedKind {
     }
 }
 
-/// One kind of event for one receiver. No feed waits for another.
+/// The sequence of events of one kind for one receiver. Feeds are independent and never block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Feed {
+    /// The receiver of the events.
     pub to: Receiver,
+    /// The kind of the events.
     pub kind: FeedKind,
 }
 
-/// A call to the outside, among those of one shard of one process.
+/// The id of a hook call. It is unique within one shard of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HookId(pub u64);
 
-/// A dead letter, by the entry of its slot that made it and its place in that. As text: `12-3456-0`.
+/// The id of a dead letter. Its text form is `<slot>-<index>-<part>`, for example `12-3456-0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DeadLetterId {
+    /// The slot that stores the dead letter.
     pub slot: SlotId,
+    /// The index of the slot log entry that created the dead letter.
     pub index: u64,
+    /// A number that distinguishes the dead letters created by the same log entry.
     pub part: u16,
 }
 
@@ -82,6 +94,6 @@ impl FromStr for DeadLetterId {
             let (index, part) = rest.split_once('-')?;
             Some(Self { slot: SlotId(slot.parse().ok()?), index: index.parse().ok()?, part: part.parse().ok()? })
         };
-        parse().ok_or("the id of a dead letter is three numbers, such as 12-3456-0: `wukongim hooks list` shows them")
+        parse().ok_or("a dead letter id must be three numbers, such as 12-3456-0; see `wukongim hooks list`")
     }
 }

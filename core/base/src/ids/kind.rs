@@ -1,35 +1,41 @@
-//! What the type of a channel decides (the table of semantics 4.5).
+//! Rules that depend on the channel type: who may send, who takes part, and whether the channel appears in conversation
+//! lists (the table in semantics 4.5).
 
 use super::{ChannelKey, channel, channel_type as t};
 use wukong_proto::Text;
 
-/// Who may send, the system aside.
+/// The users who may send to a channel. System senders are exempt from this check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendPermission {
+    /// Any user may send.
     Everyone,
-    /// Members who are not denied, and allowed if anybody is (4.6.3).
+    /// Members may send unless they are on the deny list. If the allow list is not empty, they must be on it (semantics
+    /// 4.6.3).
     Members,
-    /// The lists of the receiver (4.6.4).
+    /// The recipient's own deny list and allow list decide (semantics 4.6.4).
     Person,
-    /// The two that the id names.
+    /// Only the two users in the channel id may send.
     Pair,
-    /// The visitor whose id it is; others as members.
+    /// The visitor whose uid is the channel id may send. Other users are checked as for [`Self::Members`].
     Visitors,
 }
 
-/// The rules of one type.
+/// The rules of one channel type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChannelRules {
+    /// The users who may send to the channel.
     pub permission: SendPermission,
-    /// `ban` and `disband` of its record are binding.
+    /// Whether the `ban` and `disband` flags of the channel record are enforced.
     pub enforces_flags: bool,
-    /// Who is not on record may not be written to: reason 5.
+    /// Whether the channel must have a record. Without one, a SEND is rejected with reason code 5.
     pub requires_record: bool,
-    /// Shown in conversation lists.
+    /// Whether the channel appears in conversation lists.
     pub in_conversations: bool,
 }
 
-/// The rules of a type; those of groups for one that has no name (13 to 255), which applications use as they like (wire-protocol 6.4).
+/// Returns the rules of the channel type `kind`.
+///
+/// Types 13 to 255 are free for applications to use, and follow the rules of groups (wire-protocol 6.4).
 #[must_use]
 pub const fn rules(kind: u8) -> ChannelRules {
     let group = ChannelRules {
@@ -61,19 +67,22 @@ pub const fn rules(kind: u8) -> ChannelRules {
     }
 }
 
-/// Whether a message of such a channel may be for some only (semantics 4.11.7): not where two talk.
+/// Returns `true` if a message in this type of channel may have an audience (semantics 4.11.7). Person and agent
+/// channels do not support one.
 #[must_use]
 pub const fn supports_audience(kind: u8) -> bool {
     !matches!(kind, t::PERSON | t::AGENT)
 }
 
-/// The two whose channel it is, who need no list: of types 1 and 11.
+/// Returns the two participants of a person or agent channel, or `None` for other types. These participants need not be
+/// on a member list.
 #[must_use]
 pub fn pair(key: &ChannelKey) -> Option<(&str, &str)> {
     matches!(key.kind, t::PERSON | t::AGENT).then(|| channel::split(channel::base_id(&key.id))).flatten()
 }
 
-/// Who takes part beside the members: the visitor of types 3 and 10 (4.2.4, 4.2.6).
+/// Returns the visitor of a customer service or visitors channel, or `None` if there is none. The visitor takes part in
+/// addition to the members (semantics 4.2.4, 4.2.6).
 #[must_use]
 pub fn visitor(key: &ChannelKey) -> Option<&str> {
     let base = channel::base_id(&key.id);
@@ -84,22 +93,22 @@ pub fn visitor(key: &ChannelKey) -> Option<&str> {
     }
 }
 
-/// Whose membership rows its first message makes (6.2.3, 6.2.8).
+/// Returns the users whose membership rows are created by the channel's first message (semantics 6.2.3, 6.2.8).
 pub fn participants(key: &ChannelKey, person_whitelist: bool) -> impl Iterator<Item = &str> {
-    // With allow lists a person's row comes with the list.
+    // If `person_whitelist` is enabled, the row for a person channel is created together with the allow list entry.
     let parties = pair(key).filter(|_| key.kind == t::AGENT || !person_whitelist);
     let visitor = (key.kind == t::CUSTOMER_SERVICE).then(|| visitor(key)).flatten();
     let (a, b) = parties.map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));
     a.into_iter().chain(b)
 }
 
-/// Whether the uid is that of a visitor (semantics 1.11).
+/// Returns `true` if `uid` belongs to a visitor (semantics 1.11).
 #[must_use]
 pub fn is_visitor(uid: &Text) -> bool {
     uid.ends_with("___vstr")
 }
 
-/// Whether a visitor may send there (3.2.4).
+/// Returns `true` if the visitor `uid` may send to the channel (semantics 3.2.4).
 #[must_use]
 pub fn is_open_to_visitor(key: &ChannelKey, uid: &Text) -> bool {
     match key.kind {

@@ -1,4 +1,6 @@
-//! Names of things, one type per kind, so that they cannot be mixed up.
+//! Identifier types, and the mapping from keys to slots and shards.
+//!
+//! Each kind of id has its own type, so that ids cannot be mixed up.
 
 mod addr;
 pub mod channel;
@@ -14,6 +16,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
+/// Declares an integer newtype with the usual derives and a `Display` implementation.
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
@@ -28,57 +31,64 @@ macro_rules! id {
 }
 
 id!(
-    /// A server process in the cluster, 1..=1023 (ten bits of every message id).
+    /// The id of a node in the cluster, from 1 to 1023. It takes ten bits of every message id.
     NodeId(u16)
 );
-/// A process of the cluster at the other end of its links, as its handshake says (cluster-and-raft 4.20).
+/// The process at the other end of a link, as described by its handshake (cluster-and-raft 4.20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerProcess {
+    /// The node id of the peer.
     pub node: NodeId,
+    /// The id of the peer's data directory.
     pub store: StoreId,
+    /// The incarnation of the peer's process.
     pub incarnation: Incarnation,
-    /// How many shards it has: the owner of a slot there is `slot mod shards`.
+    /// The peer's shard count. On the peer, a slot belongs to shard `slot mod shards`.
     pub shards: u8,
-    /// The version that both ends speak.
+    /// The wire protocol version that both ends agreed on.
     pub wire_version: u16,
-    /// The number of this link: the same at both ends, and another one for each link between the two processes.
+    /// The id of this link. It is the same at both ends, and differs for each link between the two processes.
     pub link: u64,
 }
 
 impl PeerProcess {
-    /// The addresses of its shards.
+    /// Returns the addresses of all shards of the peer.
     pub fn addrs(self) -> impl Iterator<Item = ShardAddr> {
         (0..self.shards).map(move |shard| ShardAddr::new(self.node, self.incarnation, ShardId(shard)))
     }
 }
 
-/// How a link ended.
+/// The reason why a link between two nodes ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkEnd {
-    /// It broke or fell silent: the process may be dead.
+    /// The link broke or timed out. The peer process may be dead.
     Lost,
-    /// One end asked for a new link, as it does when mail cannot go on, and the other heard it. Both live: no reason for an election.
+    /// One end requested a new link, for example because shard messages could not be delivered, and the other end
+    /// received the request. Both processes are alive, so no election is needed.
     Reset,
 }
 
-/// What a link between two nodes carries. Each class has a stream of its own, so that bulk never delays votes (4.20).
+/// A class of traffic between two nodes. Each class has its own stream, so that bulk transfers never delay votes
+/// (cluster-and-raft 4.20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LinkClass {
-    /// Votes, beats, fences, leads, fetches.
+    /// Votes, heartbeats, fences, leader assignments and fetch requests.
     Control,
-    /// Log items.
+    /// Log entries and epoch markers.
     Data,
-    /// Snapshots, anti-entropy.
+    /// Snapshots and anti-entropy messages.
     Bulk,
-    /// Mail between machines. It loses nothing while the link lives.
+    /// Shard messages. No message of this class is lost while the link is up.
     ShardMsg,
 }
 
 impl LinkClass {
+    /// All classes, in the order of their numeric values.
     pub const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Bulk, Self::ShardMsg];
-    /// Those that carry what replication groups say.
+    /// The classes that carry the messages of Raft groups.
     pub const RAFT: [Self; 3] = [Self::Control, Self::Data, Self::Bulk];
 
+    /// Returns the class with the given numeric value, or `None` if there is no such class.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
@@ -86,112 +96,137 @@ impl LinkClass {
 }
 
 id!(
-    /// A shard of this node: one reactor thread.
+    /// The index of a shard within its node. Each shard runs on one reactor thread.
     ShardId(u8)
 );
 id!(
-    /// One socket. Given by the shell, unique within a shard for the life of the process.
+    /// The id of a client connection. The runtime assigns it, and it is unique within a shard for the lifetime of the
+    /// process.
     ConnId(u64)
 );
 id!(
-    /// One effect in flight.
+    /// The id of an in-flight effect, such as a storage read or write. It matches the completion to the request.
     OpId(u64)
 );
 id!(
-    /// One API call, given by the shell.
+    /// The id of an API call. The runtime assigns it.
     CallId(u64)
 );
 id!(
-    /// A shard of the key space: `crc32(key) mod slots`.
+    /// The id of a slot, which is one partition of the key space: `crc32(key) mod slots`.
     SlotId(u16)
 );
 id!(
-    /// A channel's number in this node's store; its log rows are keyed by it.
+    /// The number of a channel in this node's store. The keys of the channel's log rows contain this number.
     ChannelNo(u64)
 );
 id!(
-    /// Epoch of a replication group (never "term").
+    /// The epoch of a Raft group. The Raft paper calls this a term.
     Epoch(u64)
 );
 id!(
-    /// Count of process starts of a store; fences an older process of the same store.
+    /// The number of process starts on a data directory. It fences older processes that used the same directory.
     Incarnation(u64)
 );
 id!(
-    /// A data directory: random, created with it.
+    /// The id of a data directory. It is generated randomly when the directory is created.
     StoreId(u128)
 );
 
-/// Who is told something, or owed an answer: a shard, and who there. The one form of address that mail knows.
+/// The address of an object on a shard, such as a connection or an API call. Shard messages use it to address
+/// notifications and responses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Address<T> {
+    /// The shard that owns the object.
     pub shard: ShardAddr,
+    /// The id of the object within that shard.
     pub id: T,
 }
 
-/// A socket as other shards know it.
+/// The cluster-wide address of a client connection.
 pub type ConnRef = Address<ConnId>;
 
-/// Where a key is at home: the slot that its rows lie in, and the shard that leads the slot, or [`ShardAddr::NONE`].
+/// The slot that a key belongs to, and the current leader of that slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotLeader {
+    /// The slot that stores the key's rows.
     pub slot: SlotId,
+    /// The shard that leads the slot, or [`ShardAddr::NONE`] if the leader is unknown.
     pub shard: ShardAddr,
 }
 
-/// Identity of a channel: stored id (person channels composed, semantics 4.2.1) and type.
+/// The identity of a channel: its stored id and its type.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChannelKey {
+    /// The stored id. For a person channel, it is composed of both uids (semantics 4.2.1).
     pub id: Text,
+    /// The channel type. See [`channel_type`].
     pub kind: u8,
 }
 
-/// Channel types (wire-protocol 6.4).
+/// The numeric values of the predefined channel types (wire-protocol 6.4).
 pub mod channel_type {
+    /// A direct chat between two users.
     pub const PERSON: u8 = 1;
+    /// A group chat with a member list.
     pub const GROUP: u8 = 2;
+    /// A customer service chat. Upstream WuKongIM has replaced it with [`VISITORS`].
     pub const CUSTOMER_SERVICE: u8 = 3;
+    /// A community. It follows the rules of groups.
     pub const COMMUNITY: u8 = 4;
+    /// A topic within a community. Its id may have the form `<community>@<topic>`.
     pub const COMMUNITY_TOPIC: u8 = 5;
+    /// An information channel, to which any user may send.
     pub const INFO: u8 = 6;
+    /// A data channel. Upstream WuKongIM uses it for SUB and SUBACK.
     pub const DATA: u8 = 7;
+    /// A temporary channel for an ad hoc set of users. It does not appear in conversation lists.
     pub const TEMP: u8 = 8;
+    /// A live stream chat. It does not appear in conversation lists.
     pub const LIVE: u8 = 9;
+    /// A chat between a visitor and the channel's members. The channel id is the visitor's uid.
     pub const VISITORS: u8 = 10;
+    /// A chat between a user and an agent (a bot). The stored id is `<uid>@<agent>`.
     pub const AGENT: u8 = 11;
+    /// A group chat with agents. It follows the rules of groups.
     pub const AGENT_GROUP: u8 = 12;
 }
 
 impl ConnId {
-    /// Set for what stands in the place of a connection.
+    /// Marks an id that represents an API call instead of a connection.
     const CALL_BIT: u64 = 1 << 63;
 
-    /// An API call that sends: its acks come back under this name.
+    /// Returns a pseudo connection id for an API call that sends messages. The acks of these messages are addressed to
+    /// it.
     #[must_use]
     pub const fn for_call(call: u64) -> Self {
         Self(call | Self::CALL_BIT)
     }
 
-    /// The call, if it is one.
+    /// Returns the call id if this id was created by [`Self::for_call`].
     #[must_use]
     pub const fn call(self) -> Option<u64> {
         if self.0 & Self::CALL_BIT == 0 { None } else { Some(self.0 & !Self::CALL_BIT) }
     }
 }
 
-/// Milliseconds of the Unix epoch at which message ids begin.
+/// The zero point of the timestamp in message ids, in milliseconds since the Unix epoch.
 pub const ID_EPOCH_MS: u64 = 1_288_834_974_657;
 
-/// Position in a group's log: epoch of the last item, index of the last entry. Ordered epoch first
-/// (cluster-and-raft 4.3). The empty log is the default.
+/// A position in the log of a Raft group (cluster-and-raft 4.3).
+///
+/// Positions are ordered by epoch first, then by index. The default value is the end of an empty log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
+    /// The epoch of the last item, which is an entry or an epoch marker.
     pub epoch: Epoch,
+    /// The index of the last entry. Epoch markers do not take an index.
     pub index: u64,
 }
 
-/// The slot that owns a key (a uid, or a channel's stored id): `crc32_ieee(key) mod slots`.
-/// A command channel shares the slot of its parent: the `____cmd` suffix is stripped first.
+/// Returns the slot of `key`, which is a uid or a stored channel id: `crc32_ieee(key) mod slots`.
+///
+/// The `____cmd` suffix is removed first, so a command channel is in the same slot as its base channel.
 #[must_use]
 pub fn slot_of(key: impl AsRef<[u8]>, slots: u16) -> SlotId {
     let key = key.as_ref();
@@ -199,7 +234,7 @@ pub fn slot_of(key: impl AsRef<[u8]>, slots: u16) -> SlotId {
     SlotId((crc % u32::from(slots.max(1))) as u16)
 }
 
-/// The shard of this node that owns a slot.
+/// Returns the shard that hosts `slot` on a node with `shards` shards.
 #[must_use]
 pub fn shard_of(slot: SlotId, shards: u8) -> ShardId {
     ShardId((slot.0 % u16::from(shards.max(1))) as u8)

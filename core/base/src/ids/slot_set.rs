@@ -1,9 +1,11 @@
-//! A set of slots.
+//! A compact set of slot ids.
 
 use super::SlotId;
 use smallvec::SmallVec;
 
-/// One bit for each slot; 64 of them need no allocation. The last word is never 0, so that equal sets compare equal.
+/// A set of slots, stored as a bitmap. Slots 0 to 63 need no heap allocation.
+///
+/// The last word of the bitmap is never 0, so equal sets have equal representations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotSet(SmallVec<[u64; 1]>);
 
@@ -12,29 +14,33 @@ const fn word_and_bit(slot: SlotId) -> (usize, u64) {
 }
 
 impl SlotSet {
-    /// All of so many slots.
+    /// Returns the set of all slots in `0..slots`.
     #[must_use]
     pub fn all(slots: u16) -> Self {
         (0..slots).map(SlotId).collect()
     }
 
+    /// Returns `true` if the set has no slots.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns `true` if `slot` is in the set.
     #[must_use]
     pub fn contains(&self, slot: SlotId) -> bool {
         let (word, bit) = word_and_bit(slot);
         self.0.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
+    /// Adds `slot` to the set, growing the bitmap if necessary.
     pub fn insert(&mut self, slot: SlotId) {
         let (word, bit) = word_and_bit(slot);
         self.0.resize(self.0.len().max(word + 1), 0);
         self.0[word] |= bit;
     }
 
+    /// Removes `slot` from the set if it is present.
     pub fn remove(&mut self, slot: SlotId) {
         let (word, bit) = word_and_bit(slot);
         if let Some(bits) = self.0.get_mut(word) {
@@ -45,7 +51,7 @@ impl SlotSet {
         }
     }
 
-    /// Ascending.
+    /// Returns the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.0.iter().zip(0u16..).flat_map(|(bits, word)| {
             let remainders = core::iter::successors(Some(*bits), |rest| Some(rest & rest.wrapping_sub(1)));

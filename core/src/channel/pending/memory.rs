@@ -1,5 +1,7 @@
-//! However long a slot takes nothing, what it lacks stays small: stored messages become ranges of the log, which are read again when they
-//! can leave, and the others are given up.
+//! Bounds the memory of pending pushes, however long a slot is unavailable.
+//!
+//! Pushes of stored messages are reduced to seq ranges, and the messages are reloaded from the log when they can be
+//! sent. Pushes of transient (not stored) messages are abandoned after a timeout.
 
 use super::{PendingPush, PendingPushes};
 use crate::channel::recipients::uids_size;
@@ -15,19 +17,21 @@ use core::mem::take;
 use core::ops::Range;
 
 impl PendingPush {
+    /// Returns the approximate memory used by the deliveries and targets, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let recipients = self.targets.iter().map(|(_, uids)| uids_size(uids));
         self.deliveries.iter().map(|d| d.size() as usize).chain(recipients).sum()
     }
 
-    /// Leaves stored messages to the log. Returns their bytes.
+    /// Drops the stored messages from memory, keeping only their seqs and origin connections. Returns the number of
+    /// bytes released.
     pub(super) fn evict(&mut self) -> usize {
         let bytes = self.bytes();
         self.origins.extend(take(&mut self.deliveries).iter().filter_map(|d| Some((d.record.seq, d.origin?))));
         bytes
     }
 
-    /// Messages that are not stored wait no longer.
+    /// Abandons a push of transient messages. The offline recipients that are known so far are still reported.
     fn expire(&mut self, ctx: &mut Ctx) {
         ctx.counters.pushes_abandoned += u64::from(!self.missing_slots.is_empty());
         offline::report_transient(ctx, &take(&mut self.deliveries), &take(&mut self.offline));
@@ -35,7 +39,8 @@ impl PendingPush {
         self.targets.clear();
     }
 
-    /// Takes in the next push, if they differ in nothing but their seqs.
+    /// Merges `next` into this push if both are adjacent log ranges that differ only in their seqs. Returns whether
+    /// they were merged.
     fn try_merge(&mut self, next: &mut Self) -> bool {
         let is_range = |p: &Self| p.deliveries.is_empty() && p.awaited_acks.is_empty() && !p.seqs.is_empty();
         let same_slots = (&self.missing_slots, &self.maybe_delivered, &self.sent_up_to)
@@ -57,16 +62,17 @@ impl PendingPush {
 }
 
 impl PendingPushes {
-    /// New pushes have to wait.
+    /// Returns whether a limit on pushes, bytes or offline recipients is reached, so that new pushes must wait.
     pub fn is_full(&self) -> bool {
         self.len() >= limits::PENDING_PUSHES_MAX
             || self.bytes >= limits::PENDING_PUSH_BYTES_MAX
             || self.offline_count >= limits::PENDING_OFFLINE_UIDS_MAX
     }
 
+    /// Evicts old stored messages, abandons expired transient messages, and merges adjacent log ranges.
     pub(super) fn compact(&mut self, ctx: &mut Ctx) {
         let (current, full) = (self.current.as_ref().map(|(number, _)| *number), self.is_full());
-        // Each is taken from the front, and what is kept goes to the back.
+        // Rotate the queue once: pop each push from the front, and add it to the back if it is retained.
         let mut any_retained = false;
         for _ in 0..self.len() {
             let Some(mut push) = self.pushes.pop_front() else { break };
@@ -89,10 +95,12 @@ impl PendingPushes {
         self.offline_count = self.pushes.iter().map(|push| push.offline.len()).sum();
     }
 
-    /// The ticket and the seqs of a read for the push at this place, if one may begin.
+    /// Starts reloading the push at `position` from the log, up to the high watermark `hw`.
+    ///
+    /// Returns the load id and the seqs that the caller must read, or `None` if no load can start now.
     pub fn start_load(&mut self, ctx: &mut Ctx, position: usize, hw: u64) -> Option<(u64, Range<u64>)> {
         let push = &self.pushes[position];
-        // Only the oldest can make room.
+        // The oldest push may be loaded even at the limit, because only its completion releases capacity.
         let has_capacity = position == 0 || !self.is_full();
         if self.loading.is_some() || ctx.now.mono < self.retry_at || push.seqs.start > hw || !has_capacity {
             return None;
@@ -107,7 +115,10 @@ impl PendingPushes {
         self.loading.is_some_and(|(current_id, _)| current_id == load_id)
     }
 
-    /// The first messages of a range were read, and become a push of their own. `None`: the store could not read just now.
+    /// Attaches the loaded messages to the push that requested them.
+    ///
+    /// If they cover only the start of its range, or if their audience changes, the rest of the range becomes a
+    /// separate push. `records` is `None` if the load failed, in which case it is retried later.
     pub fn on_loaded(&mut self, ctx: &Ctx, channel: &ChannelKey, records: Option<Vec<Record>>) {
         let Some((_, number)) = self.loading.take() else { return };
         let Some(mut records) = records else {
@@ -115,7 +126,7 @@ impl PendingPushes {
             return;
         };
         let position = self.position_of(number);
-        // The one before it may have taken it in.
+        // The push may have been merged into the previous one during the load.
         let Some(push) = self.pushes.get_mut(position).filter(|push| push.number == number) else { return };
         records.truncate(records.iter().take_while(|r| r.viewers().eq(records[0].viewers())).count());
         let Some(end) = records.last().map(|record| record.seq + 1) else {

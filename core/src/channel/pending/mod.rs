@@ -1,7 +1,8 @@
-//! The pushes of one channel in a cluster until every slot has accepted them (semantics 5.9).
+//! Tracks the pushes of one channel in a cluster until every slot has accepted them (semantics 5.9).
 //!
-//! Order rests on one rule: a slot is sent a push only when it lacks no earlier one, and all earlier ones that are unanswered took the same
-//! route. A route that loses one push loses all behind it, so whatever arrives continues what a connection has without a gap.
+//! One rule preserves the message order. A push is sent to a slot only if the slot has missed no earlier push, and all
+//! earlier unacked pushes to that slot used the same route. A route that loses one push also loses all later ones, so a
+//! connection never receives messages with a gap between them.
 
 mod memory;
 
@@ -25,79 +26,93 @@ use core::ops::Range;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// Receipts of one slot that have not come.
+/// The outstanding acks from one slot for one push.
 #[derive(Clone, Copy, Debug)]
 struct AwaitedAck {
     slot: SlotId,
-    /// Under which the push left. It may have been cut in two since.
+    /// The number that the push had when it was sent. The push may have been split since then.
     number: u64,
+    /// The number of recipient pages that are not acked yet.
     pages: u32,
 }
 
-/// Messages with the same recipients, either all stored or none.
+/// A batch of messages with the same recipients. Either all of them are stored or all are transient.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingPush {
-    /// That of its first message, counting all that were pushed.
+    /// The number of the first message, counted over all messages pushed through this queue. It identifies the push.
     number: u64,
-    /// Empty if they are not stored.
+    /// The seqs of the messages. Empty if the messages are transient.
     pub seqs: Range<u64>,
-    /// Empty while they are in the log only.
+    /// The messages. Empty while they are only in the log.
     pub deliveries: Deliveries,
+    /// The recipients that were reported as offline, each with the feed to notify.
     pub offline: Vec<(Feed, OfflineRecipient)>,
-    /// Of a push without a channel.
+    /// The recipients of a push that has no channel. Empty for other pushes.
     pub targets: PushTargets,
-    /// Since when the deliveries are in memory.
+    /// The time at which `deliveries` was added or last reloaded.
     in_memory_since: Instant,
-    /// The connections that they came from, by seq, while they are not: the log does not say.
+    /// The seq and origin connection of each evicted message. The log does not store the connection.
     origins: Vec<(u64, ConnRef)>,
-    /// Slots to which it has to be sent, and those whose users may have had it.
+    /// The slots to which the push still has to be sent.
     missing_slots: SlotSet,
+    /// The slots whose users may already have received the push. They get it again as a redelivery.
     maybe_delivered: SlotSet,
-    /// Lacking slots whose members up to this one were sent it.
+    /// The last member uid that the push was sent to, for each missing slot that received only some of its pages.
     sent_up_to: BTreeMap<SlotId, Text>,
+    /// Whether the recipients did not fit in one page.
     paged: bool,
     awaited_acks: SmallVec<[AwaitedAck; 2]>,
 }
 
-/// What is unanswered of one slot.
+/// The state of the unacked pushes to one slot.
 #[derive(Clone, Copy, Debug)]
 struct SlotInFlight {
+    /// The route that all unacked pushes used.
     route: Route,
-    /// Receipts of earlier attempts were given up.
+    /// The oldest attempt id whose acks are still expected. Acks of earlier attempts are ignored.
     first_attempt: u64,
+    /// The number of outstanding acks.
     unacked: u32,
-    /// Set when the route has refused or changed: nothing more takes it, and until then its receipts are waited for.
+    /// The time at which the outstanding acks are abandoned. Set when the route rejects a push or changes. While it is
+    /// set, no more pushes use this route.
     ack_deadline: Option<Instant>,
 }
 
-/// Who pushes.
+/// The channel that sends a push.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PushSource<'a> {
     pub channel: ChannelRef,
     pub slot: SlotId,
-    /// Who comes with the first page of members, whatever their uid.
+    /// The channel's visitor, if it has one. The visitor is always part of the first page of members, regardless of the
+    /// uid order.
     pub visitor: Option<&'a str>,
 }
 
-/// See the module.
+/// The queue of pushes that at least one slot has not accepted yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingPushes {
+    /// The pushes, sorted by number.
     pushes: VecDeque<PendingPush>,
     next_number: u64,
-    /// Slots that are behind: they lack no push before this number.
+    /// A lower bound on the number of the first missed push, for each slot that is behind.
     first_missed: BTreeMap<SlotId, u64>,
     in_flight: BTreeMap<SlotId, SlotInFlight>,
-    /// The push that is being sent, and to which slots.
+    /// The number of the push that is being sent, and the slots that receive it.
     current: Option<(u64, SlotSet)>,
-    /// The ticket of a read of the log, and the push that it is for.
+    /// The id of the log load in flight, and the number of the push that it is for.
     loading: Option<(u64, u64)>,
+    /// The earliest time at which a failed load may be retried.
     retry_at: Instant,
-    /// Of all deliveries and targets in memory; names of absent users.
+    /// The total size of the deliveries and targets in memory, in bytes.
     bytes: usize,
+    /// The total number of offline recipients in all pushes.
     offline_count: usize,
 }
 
-/// The shard that is sent what is for this leader. At another node it is always the same one, so that no push overtakes another.
+/// Returns the shard to which pushes for `leader` are sent.
+///
+/// A local leader receives them directly. On a remote node, this shard always uses the same relay shard, so that pushes
+/// cannot be reordered.
 fn relay_for(ctx: &Ctx, leader: ShardAddr) -> ShardAddr {
     let remote_peer = ctx.peer(leader.node()).filter(|_| !ctx.is_local(leader));
     remote_peer.map_or(leader, |peer| leader.with_shard(ShardId(ctx.me().id().0 % peer.shards.max(1))))
@@ -108,13 +123,13 @@ fn is_out_of_remote_credit(ctx: &Ctx, leader: ShardAddr) -> bool {
 }
 
 impl PendingPush {
-    /// Those of these members of a slot who were not sent it yet.
+    /// Returns the members in `uids` to whom this push was not sent yet. All of `uids` belong to `slot`.
     fn unsent_uids(&self, slot: SlotId, uids: &Arc<[Text]>, visitor: Option<&str>) -> Arc<[Text]> {
         let Some(last) = self.sent_up_to.get(&slot).filter(|last| !last.is_empty()) else { return uids.clone() };
         uids.iter().filter(|uid| *uid > last && Some(uid.as_str()) != visitor).cloned().collect()
     }
 
-    /// Counts a receipt. False: none such is awaited.
+    /// Counts one ack from `slot` for the push that was sent as `number`. Returns `false` if no such ack is expected.
     fn take_awaited_ack(&mut self, slot: SlotId, number: u64) -> bool {
         let Some(position) = self.awaited_acks.iter().position(|a| (a.slot, a.number) == (slot, number)) else {
             return false;
@@ -136,23 +151,23 @@ impl PendingPushes {
         self.pushes.is_empty()
     }
 
-    /// Whether some slot is behind.
+    /// Returns whether any slot has missed a push.
     pub fn has_missed(&self) -> bool {
         !self.first_missed.is_empty()
     }
 
-    /// Whether it waits for more than receipts.
+    /// Returns whether the queue needs the timer, because acks alone will not let it make progress.
     pub fn needs_timer(&self) -> bool {
         self.has_missed() || self.is_full() || self.in_flight.values().any(|f| f.ack_deadline.is_some())
     }
 
-    /// Far shards whose credit would let a slot catch up.
+    /// Returns the remote shards whose lack of credit prevents a slot from catching up.
     pub fn shards_without_credit(&self, ctx: &Ctx) -> impl Iterator<Item = ShardAddr> {
         let leaders = self.first_missed.keys().map(|slot| ctx.routes.get(*slot).leader);
         leaders.filter(|to| ctx.is_reachable(*to) && is_out_of_remote_credit(ctx, *to)).map(|to| relay_for(ctx, to))
     }
 
-    /// The place of the push of this number, or of the next one.
+    /// Returns the position of the push with this number or, if there is none, of the next push.
     fn position_of(&self, number: u64) -> usize {
         self.pushes.partition_point(|push| push.number < number)
     }
@@ -161,7 +176,7 @@ impl PendingPushes {
         &self.pushes[position]
     }
 
-    /// A new push, for which [`Self::begin`] has to follow. Returns its place.
+    /// Adds a new push and returns its position. The caller must then call [`Self::start_send`].
     pub fn add(&mut self, ctx: &Ctx, deliveries: Deliveries, missing_slots: SlotSet, targets: PushTargets) -> usize {
         let (number, count) = (self.next_number, deliveries.len() as u64);
         let first_seq = deliveries.first().map_or(0, |d| d.record.seq);
@@ -181,7 +196,8 @@ impl PendingPushes {
         self.pushes.len() - 1
     }
 
-    /// Entries of earlier leaders: every slot may lack them, and may have had them.
+    /// Adds a log range that earlier leaders may not have distributed completely. Every slot may have missed these
+    /// messages, or may already have received them.
     pub fn add_redelivery(&mut self, ctx: &Ctx, seqs: Range<u64>) {
         let (number, missing_slots) = (self.next_number, SlotSet::all(ctx.config.slots));
         self.next_number += seqs.end - seqs.start;
@@ -200,7 +216,8 @@ impl PendingPushes {
         *first_missed = number.min(*first_missed);
     }
 
-    /// Whether the push of this number may leave for the slot now: the rule of the module.
+    /// Returns whether push `number` may be sent to `slot` now. This checks the ordering rule in the module
+    /// documentation, and the credit.
     fn can_send(&self, ctx: &Ctx, slot: SlotId, number: u64) -> bool {
         let route = ctx.routes.get(slot);
         let is_route_usable =
@@ -210,7 +227,9 @@ impl PendingPushes {
             && !is_out_of_remote_credit(ctx, route.leader)
     }
 
-    /// The places of the oldest pushes with which slots could catch up now: of those in memory, and of those in the log only.
+    /// Finds the oldest missed pushes that could be sent now.
+    ///
+    /// Returns two positions: the oldest such push that is in memory, and the oldest one that is only in the log.
     pub fn next_missed(&mut self, ctx: &Ctx) -> [Option<usize>; 2] {
         let mut oldest = [None; 2];
         let ready: SlotSet = self.first_missed.keys().copied().filter(|slot| self.can_send(ctx, *slot, 0)).collect();
@@ -228,7 +247,10 @@ impl PendingPushes {
         oldest
     }
 
-    /// Begins to send a push to the slots that lack it and can take it. False: there are none. `all`: its recipients, if they are one page.
+    /// Starts sending the push at `position` to the slots that are missing it and can receive it now. Returns `false`
+    /// if there are no such slots.
+    ///
+    /// `all_targets` holds all recipients if they fit in one page, and is `None` otherwise.
     pub fn start_send(&mut self, ctx: &mut Ctx, position: usize, all_targets: Option<&PushTargets>) -> bool {
         let push = &mut self.pushes[position];
         let (number, mut missing_slots) = (push.number, core::mem::take(&mut push.missing_slots));
@@ -249,12 +271,14 @@ impl PendingPushes {
         self.is_sending()
     }
 
-    /// Whether any slot is left that takes the pages of the current push.
+    /// Returns whether any slot still receives the pages of the current push.
     pub fn is_sending(&self) -> bool {
         self.current.as_ref().is_some_and(|(_, slots)| !slots.is_empty())
     }
 
-    /// Sends the current push to a page of its recipients, which begins behind the member `after`: once to each near shard or far node.
+    /// Sends the current push to one page of its recipients. The page starts after the member `after`.
+    ///
+    /// Each local shard and each remote node gets at most one shard message.
     pub fn send_page(&mut self, ctx: &mut Ctx, source: PushSource<'_>, page: &PushTargets, after: &Text) {
         let Some((number, mut slots)) = self.current.take() else { return };
         let (position, attempt) = (self.position_of(number), ctx.hook_sources.next_attempt_id());
@@ -311,7 +335,8 @@ impl PendingPushes {
         }
     }
 
-    /// The last page of the current push has left.
+    /// Ends the current push after its last page was sent. Evicts its stored messages if the queue uses too much
+    /// memory.
     pub fn finish_send(&mut self) {
         let Some((number, slots)) = self.current.take() else { return };
         let position = self.position_of(number);
@@ -322,7 +347,7 @@ impl PendingPushes {
         }
     }
 
-    /// Sends a push whose recipients are one page.
+    /// Sends a push whose recipients fit in one page.
     pub fn send_single_page(
         &mut self,
         ctx: &mut Ctx,
@@ -335,10 +360,12 @@ impl PendingPushes {
         self.finish_send();
     }
 
+    /// Handles an ack. Records the offline recipients if the push was accepted, and marks the push as failed for the
+    /// ack's slots otherwise.
     pub fn on_ack(&mut self, ctx: &mut Ctx, ack: PushAck) {
         let PushAck { id, slots, outcome, offline } = ack;
         let mut slots: SlotSet = slots.into_iter().filter(|slot| self.count_ack(ctx, *slot, id, outcome)).collect();
-        // More than one only if the push was cut in two while the receipt was awaited.
+        // The ack applies to several pushes only if the push was split after it was sent.
         for position in self.position_of(id.number)..self.len() {
             let push = &mut self.pushes[position];
             slots = slots.iter().filter(|slot| push.take_awaited_ack(*slot, id.number)).collect();
@@ -349,7 +376,7 @@ impl PendingPushes {
                 slots.iter().for_each(|slot| self.fail_push(ctx, position, slot, outcome));
                 continue;
             }
-            // Where another page failed, all members are judged anew.
+            // Skip slots for which another page failed. The retry checks the presence of all their members again.
             let should_count = |slot| {
                 slots.contains(slot) && (!push.missing_slots.contains(slot) || push.sent_up_to.contains_key(&slot))
             };
@@ -360,7 +387,7 @@ impl PendingPushes {
         }
     }
 
-    /// False: it was given up.
+    /// Counts an ack in the in-flight state of `slot`. Returns `false` if the ack was already abandoned.
     fn count_ack(&mut self, ctx: &Ctx, slot: SlotId, id: PushId, outcome: PushOutcome) -> bool {
         let expects_ack = |f: &&mut SlotInFlight| f.first_attempt <= id.attempt && f.unacked > 0;
         let Some(in_flight) = self.in_flight.get_mut(&slot).filter(expects_ack) else { return false };
@@ -371,7 +398,8 @@ impl PendingPushes {
         true
     }
 
-    /// The slot lacks a push that it was sent.
+    /// Records that `slot` did not accept the push at `position`. The push is sent again later, unless it is transient
+    /// and may have been delivered or has expired.
     fn fail_push(&mut self, ctx: &mut Ctx, position: usize, slot: SlotId, outcome: PushOutcome) {
         let push = &mut self.pushes[position];
         let (number, maybe_delivered) = (push.number, outcome == PushOutcome::Unknown || push.paged);
@@ -379,7 +407,7 @@ impl PendingPushes {
             slots.remove(slot);
         }
         push.sent_up_to.remove(&slot);
-        // What is not stored is written at most once (INV-12).
+        // Transient messages are delivered at most once (INV-12).
         if push.seqs.is_empty() && (maybe_delivered || push.deliveries.is_empty()) {
             ctx.counters.pushes_abandoned += 1;
             return push.missing_slots.remove(slot);
@@ -393,6 +421,7 @@ impl PendingPushes {
         self.mark_missed(slot, number);
     }
 
+    /// Stops waiting for acks from the slots that match `predicate`. Their pushes fail with an unknown outcome.
     fn abandon_acks(&mut self, ctx: &mut Ctx, predicate: impl Fn(&SlotInFlight) -> bool) {
         let slots: SlotSet = self.in_flight.iter().filter(|(_, f)| predicate(f)).map(|(slot, _)| *slot).collect();
         if slots.is_empty() {
@@ -414,7 +443,10 @@ impl PendingPushes {
         self.abandon_acks(ctx, |f| f.route.leader.is_same_process(process));
     }
 
-    /// A former leader is given a moment to say what it did not deliver: that needs no `again`, and may be sent anew though not stored.
+    /// Starts a short grace period for the acks of each slot whose route has changed.
+    ///
+    /// In this period the former leader can report which pushes it did not deliver. Those pushes need not be marked as
+    /// redelivered, and they can be resent even if they are transient.
     pub fn on_routes_changed(&mut self, ctx: &Ctx) {
         for (_, in_flight) in self.in_flight.iter_mut().filter(|(slot, f)| f.route != ctx.routes.get(**slot)) {
             in_flight.ack_deadline.get_or_insert(ctx.now.mono + limits::PUSH_ACK_GRACE);
@@ -427,7 +459,7 @@ impl PendingPushes {
         self.compact(ctx);
     }
 
-    /// The oldest push, if every slot has accepted it.
+    /// Removes and returns the oldest push if every slot has accepted it.
     pub fn pop_accepted(&mut self) -> Option<PendingPush> {
         let current = self.current.as_ref().map(|(number, _)| *number);
         let push = self

@@ -1,15 +1,18 @@
-//! Keys of what is owed to receivers. All but those of dead letters begin with the feed, so that each feed is read by itself.
+//! Keys of the hook tables: tasks, feed cursors, reported connections and dead letters.
+//!
+//! In all keys except those of dead letters, the feed follows the table id, so each feed can be scanned separately.
 
 use super::{prefix, put_text16, table};
 use bytes::{BufMut, Bytes, BytesMut};
 use wukong_base::ids::{ChannelKey, DeadLetterId, Feed, SlotId};
 use wukong_proto::Text;
 
-/// The slot and the table.
+/// Size of the slot id and the table id at the start of a key.
 const TABLE_BYTES: usize = 3;
+/// Size of an encoded feed: `u16 receiver | u8 kind`.
 const FEED_BYTES: usize = 3;
 
-/// The byte behind the feed in the key of a debt.
+// In the key of a hook task, one of these tags follows the feed. It selects the layout of the rest of the key.
 const TAG_LOG: u8 = 0;
 const TAG_USER: u8 = 1;
 const TAG_NUMBERED: u8 = 2;
@@ -21,17 +24,17 @@ fn feed_prefix(slot: SlotId, table: u8, feed: Feed, extra_capacity: usize) -> By
     k
 }
 
-/// The range of a feed's rows of `HOOK_TASK` or `REPORTED_CONNS`.
+/// Returns the key range of a feed's rows in [`table::HOOK_TASK`] or [`table::REPORTED_CONNS`].
 #[must_use]
 pub fn range(slot: SlotId, table: u8, feed: Feed) -> (Bytes, Bytes) {
     let from = feed_prefix(slot, table, feed, 0);
     let mut to = from.clone();
-    // No uid begins with this: it is not UTF-8.
+    // 0xff never occurs in UTF-8, so it sorts after every uid. It also sorts after every tag.
     to.put_u8(0xff);
     (from.freeze(), to.freeze())
 }
 
-/// The debt that grows with a log.
+/// Returns the key of the hook task for a channel log. New messages extend this task.
 #[must_use]
 pub fn log_task(slot: SlotId, feed: Feed, channel: &ChannelKey, generation: u64) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 12 + channel.id.len());
@@ -42,7 +45,7 @@ pub fn log_task(slot: SlotId, feed: Feed, channel: &ChannelKey, generation: u64)
     k.freeze()
 }
 
-/// The debt that grows with a user's status lines.
+/// Returns the key of the hook task for a user's online status. New status lines extend this task.
 #[must_use]
 pub fn user_task(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 1 + uid.len());
@@ -51,7 +54,9 @@ pub fn user_task(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     k.freeze()
 }
 
-/// A debt that does not grow, by the entry that made it.
+/// Returns the key of a hook task that is never extended.
+///
+/// `index` is the slot log entry that created the task, and `part` distinguishes the rows that this entry created.
 #[must_use]
 pub fn numbered_task(slot: SlotId, feed: Feed, index: u64, part: u16) -> Bytes {
     let mut k = feed_prefix(slot, table::HOOK_TASK, feed, 11);
@@ -61,12 +66,15 @@ pub fn numbered_task(slot: SlotId, feed: Feed, index: u64, part: u16) -> Bytes {
     k.freeze()
 }
 
-/// What a command calls a debt: its key without slot and table, so that no command reaches beyond them.
+/// Returns the name by which a slot command refers to a hook task: the task's key without the slot id and table id.
+///
+/// A command therefore cannot address a row in another slot or table.
 #[must_use]
 pub fn task_name(key: &Bytes) -> Bytes {
     key.slice(TABLE_BYTES..)
 }
 
+/// Returns the key of the hook task with the given name. This is the inverse of [`task_name`].
 #[must_use]
 pub fn task_by_name(slot: SlotId, name: &[u8]) -> Bytes {
     let mut k = prefix(slot, table::HOOK_TASK, name.len());
@@ -74,6 +82,7 @@ pub fn task_by_name(slot: SlotId, name: &[u8]) -> Bytes {
     k.freeze()
 }
 
+/// Returns the key of the row that holds the highest seq of `channel` that was enqueued for `feed`.
 #[must_use]
 pub fn cursor(slot: SlotId, feed: Feed, channel: &ChannelKey) -> Bytes {
     let mut k = feed_prefix(slot, table::FEED_CURSOR, feed, 3 + channel.id.len());
@@ -82,6 +91,7 @@ pub fn cursor(slot: SlotId, feed: Feed, channel: &ChannelKey) -> Bytes {
     k.freeze()
 }
 
+/// Returns the key of the row that lists the connections of `uid` that were reported as online to `feed`.
 #[must_use]
 pub fn reported_conns(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     let mut k = feed_prefix(slot, table::REPORTED_CONNS, feed, uid.len());
@@ -89,12 +99,13 @@ pub fn reported_conns(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
     k.freeze()
 }
 
-/// The uid of a `reported` key.
+/// Returns the uid in a [`reported_conns`] key, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_reported_conns(key: &Bytes) -> Option<Text> {
     Text::try_from(key.slice_ref(key.get(TABLE_BYTES + FEED_BYTES..)?)).ok()
 }
 
+/// Returns the key of a dead letter. The key contains all parts of `id`, including the slot.
 #[must_use]
 pub fn dead_letter(id: DeadLetterId) -> Bytes {
     let mut k = prefix(id.slot, table::DEAD_LETTER, 10);
@@ -103,6 +114,7 @@ pub fn dead_letter(id: DeadLetterId) -> Bytes {
     k.freeze()
 }
 
+/// Returns the id in a [`dead_letter`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_dead_letter(key: &Bytes) -> Option<DeadLetterId> {
     let number = |at: usize| Some(u16::from_be_bytes(key.get(at..at + 2)?.try_into().ok()?));

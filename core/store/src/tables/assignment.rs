@@ -1,4 +1,7 @@
-//! Assignments of channel groups in the slot state machine: compare-and-set commands (cluster-and-raft 4.18).
+//! Slot commands that change the [`Assignment`] of a channel: the leader, voters and learners of its replication group
+//! (cluster-and-raft 4.18).
+//!
+//! Each command is a compare-and-set on the assignment's generation and, in most cases, its epoch.
 
 use crate::rows::{
     Assignment, CorruptRow, REPLICAS_MAX, Replica, RowReader, get_replica, get_replicas, put_replica, put_replicas,
@@ -7,69 +10,110 @@ use crate::rows::{
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Incarnation, Position};
 
-/// A change of one channel's assignment. One that is stale changes nothing; it is not an error.
+/// A change of one channel's assignment.
+///
+/// A command whose precondition does not hold is *stale*. It changes nothing, and this is not an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssignCommand {
-    /// No live record: generation = index of this entry, epoch 1.
+    /// Creates the assignment if there is none or it is deleted. The generation is the log index of this command, and
+    /// the epoch is 1.
     Create {
+        /// The initial voters.
         voters: Vec<Replica>,
+        /// The initial leader. It must be one of `voters`.
         leader: Replica,
+        /// The incarnation of the leader's process.
         incarnation: Incarnation,
     },
-    /// The leader is lost: the next epoch, with no leader until a fence round has found one.
+    /// Starts an election because the leader is lost. The next epoch has no leader until a fence round has chosen one.
     Elect {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
     },
+    /// Completes an election by setting the leader of the current epoch. The epoch must not have a leader yet.
     SetLeader {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
+        /// The elected leader. It must be a voter.
         leader: Replica,
+        /// The incarnation of the leader's process.
         incarnation: Incarnation,
     },
-    /// The leader of `epoch` fenced itself at `end`, and the target holds all of it.
+    /// Transfers leadership and starts the next epoch. The old leader has stopped appending at `end`, and the target
+    /// has replicated the log up to there.
     Handover {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
+        /// The expected current leader.
         from: Replica,
+        /// The last position of the old leader's log.
         end: Position,
+        /// The new leader. It must be a voter.
         to: Replica,
+        /// The incarnation of the new leader's process.
         incarnation: Incarnation,
     },
+    /// Adds a learner, which replicates the log but does not count toward a majority.
     AddLearner {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
+        /// The replica to add. It must not be a voter or a learner yet.
         learner: Replica,
     },
+    /// Removes a learner.
     DropLearner {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
+        /// The replica to remove. It must be a learner.
         learner: Replica,
     },
-    /// Newcomers are learners that caught up.
+    /// Enters a joint configuration of the old and new voters, and starts the next epoch.
     EnterJoint {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
+        /// The new voters. Each must be a current voter or a learner that has caught up.
         voters: Vec<Replica>,
     },
-    /// The leader reported the joint mark as committed.
+    /// Leaves the joint configuration and starts the next epoch. It is proposed after the leader has reported that the
+    /// marker of the joint epoch is committed.
     LeaveJoint {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
     },
-    /// Everything up to `floor` may go; the leader reported it as committed.
+    /// Raises the retention floor, up to which replicas may remove log entries.
     SetRetentionFloor {
+        /// The expected generation.
         generation: u64,
+        /// The expected epoch.
         epoch: Epoch,
+        /// The new floor, which the leader has reported as committed. It must be above the current floor.
         floor: u64,
     },
+    /// Marks the assignment as deleted, in any epoch. The row remains as a tombstone.
     Delete {
+        /// The expected generation.
         generation: u64,
+        /// The last seq of the deleted log.
         last_seq: u64,
     },
 }
 
-/// The record after `command`, the entry `index` of the slot's log. None: stale.
+/// Returns the assignment after applying `command`, or `None` if the command is stale. `index` is the position of the
+/// command in the slot log.
 #[must_use]
 pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64) -> Option<Assignment> {
     if let AssignCommand::Create { voters, leader, incarnation } = command {
@@ -92,7 +136,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
     if command.epoch().is_some_and(|e| e != a.epoch) {
         return None;
     }
-    // Numbers that cannot rise any more are nobody's: the row is left as it is.
+    // No real assignment reaches these maximums. If a counter would overflow, treat the command as stale.
     let (next_epoch, config_version) = (Epoch(a.epoch.0.checked_add(1)?), a.config_version.checked_add(1)?);
     let mut next = a.clone();
     let electing = a.leader.is_none();
@@ -152,7 +196,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
 }
 
 impl AssignCommand {
-    /// `u8 kind | u64 generation | u64 epoch | the rest` (docs/internals/storage.md).
+    /// Appends `u8 kind | u64 generation | u64 epoch | remaining fields` (docs/internals/storage.md).
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.push(match self {
             Self::Create { .. } => 1,
@@ -215,11 +259,12 @@ impl AssignCommand {
             10 => Self::Delete { generation, last_seq: r.u64()? },
             _ => return Err(CorruptRow),
         };
-        // Kinds without them have zeros there.
+        // A command that has no generation or no epoch must be encoded with 0 in that field.
         let is_canonical = command.generation() == generation && command.epoch().unwrap_or_default() == epoch;
         if is_canonical { Ok(command) } else { Err(CorruptRow) }
     }
 
+    /// Returns the expected generation, or 0 for `Create`.
     const fn generation(&self) -> u64 {
         match self {
             Self::Create { .. } => 0,
@@ -235,6 +280,7 @@ impl AssignCommand {
         }
     }
 
+    /// Returns the expected epoch, or `None` if the command applies in any epoch.
     const fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Create { .. } | Self::Delete { .. } => None,
@@ -261,7 +307,7 @@ mod tests {
 
     fn new_assignment() -> Assignment {
         let voters = alloc::vec![r(1), r(2), r(3)];
-        reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1) }, 9).expect("created")
+        reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1) }, 9).expect("Create should apply")
     }
 
     #[test]
@@ -269,14 +315,14 @@ mod tests {
         let a = new_assignment();
         assert_eq!((a.generation, a.epoch), (9, Epoch(1)));
         let elect = AssignCommand::Elect { generation: 9, epoch: Epoch(1) };
-        let b = reduce(Some(&a), &elect, 10).expect("elects");
+        let b = reduce(Some(&a), &elect, 10).expect("Elect should apply");
         assert_eq!((b.epoch, b.leader), (Epoch(2), None));
         assert_eq!(reduce(Some(&b), &elect, 11), None);
         let set_leader =
             |n| AssignCommand::SetLeader { generation: 9, epoch: Epoch(2), leader: r(n), incarnation: Incarnation(1) };
-        let c = reduce(Some(&b), &set_leader(2), 12).expect("leads");
+        let c = reduce(Some(&b), &set_leader(2), 12).expect("SetLeader should apply");
         assert_eq!(reduce(Some(&c), &set_leader(3), 13), None);
-        assert_eq!(reduce(Some(&b), &set_leader(7), 12), None, "a stranger leads nothing");
+        assert_eq!(reduce(Some(&b), &set_leader(7), 12), None, "a non-voter must not become the leader");
         assert_eq!(reduce(Some(&a), &AssignCommand::Elect { generation: 8, epoch: Epoch(1) }, 14), None);
     }
 
@@ -300,7 +346,7 @@ mod tests {
             let mut row = alloc::vec![1];
             command.put(&mut row);
             crate::rows::append_checksum(&mut row, 0);
-            let mut row = RowReader::open(&row.into(), 1).expect("sealed");
+            let mut row = RowReader::open(&row.into(), 1).expect("the checksum should be valid");
             assert_eq!(AssignCommand::get(&mut row), Ok(command));
         }
     }
@@ -313,7 +359,7 @@ mod tests {
         let learners = (4..259).map(r).collect::<Vec<_>>();
         assert_eq!(reduce(Some(&Assignment { learners: learners.clone(), ..new_assignment() }), &add, 10), None);
         let full =
-            reduce(Some(&Assignment { learners: learners[1..].to_vec(), ..new_assignment() }), &add, 10).expect("room");
+            reduce(Some(&Assignment { learners: learners[1..].to_vec(), ..new_assignment() }), &add, 10).expect("one more learner should fit");
         assert_eq!(full.learners.len(), REPLICAS_MAX);
         let last = Assignment { config_version: u64::MAX, ..new_assignment() };
         assert_eq!(reduce(Some(&last), &add, 10), None);
@@ -329,22 +375,22 @@ mod tests {
         };
         assert_eq!(reduce(Some(&a), &enter(&[2, 3, 4], 1), 10), None);
         let add = AssignCommand::AddLearner { generation: 9, epoch: Epoch(1), learner: r(4) };
-        let b = reduce(Some(&a), &add, 10).expect("adds");
-        let c = reduce(Some(&b), &enter(&[2, 3, 4], 1), 11).expect("joint");
+        let b = reduce(Some(&a), &add, 10).expect("AddLearner should apply");
+        let c = reduce(Some(&b), &enter(&[2, 3, 4], 1), 11).expect("EnterJoint should apply");
         assert_eq!((c.epoch, c.voters_out.len(), c.learners.len()), (Epoch(2), 3, 0));
         assert_eq!(reduce(Some(&c), &enter(&[2, 3], 2), 12), None);
         let leave = AssignCommand::LeaveJoint { generation: 9, epoch: Epoch(2) };
-        let d = reduce(Some(&c), &leave, 13).expect("leaves");
+        let d = reduce(Some(&c), &leave, 13).expect("LeaveJoint should apply");
         assert_eq!((d.epoch, d.voters.clone()), (Epoch(3), alloc::vec![r(2), r(3), r(4)]));
     }
 
     #[test]
     fn recreated_channel_gets_new_generation_and_keeps_last_seq() {
         let deleted = reduce(Some(&new_assignment()), &AssignCommand::Delete { generation: 9, last_seq: 5 }, 20)
-            .expect("deleted");
+            .expect("Delete should apply");
         assert_eq!(reduce(Some(&deleted), &AssignCommand::Elect { generation: 9, epoch: Epoch(1) }, 21), None);
         let create = AssignCommand::Create { voters: alloc::vec![r(1)], leader: r(1), incarnation: Incarnation(2) };
-        let recreated = reduce(Some(&deleted), &create, 22).expect("created");
+        let recreated = reduce(Some(&deleted), &create, 22).expect("Create should apply");
         assert_eq!((recreated.generation, recreated.last_seq, recreated.epoch), (22, 5, Epoch(1)));
     }
 }

@@ -1,7 +1,8 @@
-//! Commands of the slot state machine: what they read (from their bytes alone) and what they do.
+//! The commands of the slot state machine, and their encoding as slot log entries.
 //!
-//! Envelope: `u16 version | u16 type | body` (semantics 8.4). Applying is a pure function of the rows read and the
-//! command; times and ids are inside the command (8.5).
+//! A command is encoded as `u16 version | u16 type | body` (semantics 8.4). The keys that a command reads follow from
+//! the command alone. Applying it is a pure function of the command and those rows, so all timestamps and ids are part
+//! of the command (semantics 8.5).
 
 use super::assignment::{AssignCommand, reduce};
 use super::events::{EventCommand, EventOutcome};
@@ -30,36 +31,83 @@ use wukong_proto::{ReasonCode, Text};
 
 const VERSION: u16 = 1;
 
-/// A command. Type numbers follow semantics 8.4 where one exists.
+/// A command in a slot log.
+///
+/// The comment of each command gives its type number on disk. The numbers follow semantics 8.4 where it defines one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// 1: token and level of a device, unless its user is banned (http-api 8.1).
-    UpsertDevice { uid: Text, flag: u8, device: Device },
-    /// 60: a change of a channel's assignment (4.18).
-    Assign { channel: ChannelKey, command: AssignCommand },
-    /// 61: Elect and Lead in one entry, for voters = {leader}: the fence round of one replica is its own promise.
-    ElectSole { channel: ChannelKey, generation: u64, epoch: Epoch, leader: Replica, incarnation: Incarnation },
-    /// 62: both participants of a person channel have their rows.
-    SetDirectoryReady { channel: ChannelKey },
-    /// 63: a user takes part in a channel (semantics 6.2.7).
-    UpsertMembership { uid: Text, channel: ChannelKey, version: u64, join_seq: u64, now_ms: u64 },
-    /// 75: the registry of the slot goes on with these owners alone (semantics 3.8.6).
-    UpdatePresenceWatermarks { owners: Vec<ShardAddr>, next: LoginSeq },
-    /// 76: what a leader of the cluster's slot was started with (4.22).
+    /// Sets the token and level of a device, unless the user's record has `ban` or `disband` set (type 1, http-api
+    /// 8.1).
+    UpsertDevice {
+        /// The user who owns the device.
+        uid: Text,
+        /// The device flag: 0 for app, 1 for web, 2 for PC.
+        flag: u8,
+        /// The new token and level.
+        device: Device,
+    },
+    /// Changes a channel's assignment (type 60, cluster-and-raft 4.18).
+    Assign {
+        /// The channel whose assignment changes.
+        channel: ChannelKey,
+        /// The change and its precondition.
+        command: AssignCommand,
+    },
+    /// Combines [`AssignCommand::Elect`] and [`AssignCommand::SetLeader`] for a channel with a single voter (type 61).
+    ///
+    /// No fence round is needed between the two steps, because the only replica to fence is the new leader itself.
+    ElectSole {
+        /// The channel that needs a leader.
+        channel: ChannelKey,
+        /// The expected generation.
+        generation: u64,
+        /// The expected epoch. The command starts the next one.
+        epoch: Epoch,
+        /// The new leader. It must be the only voter.
+        leader: Replica,
+        /// The incarnation of the leader's process.
+        incarnation: Incarnation,
+    },
+    /// Records that both participants of a person channel have their membership rows (type 62).
+    SetDirectoryReady {
+        /// The channel whose [`ChannelMeta::directory_ready`] flag is set.
+        channel: ChannelKey,
+    },
+    /// Makes a user a participant of a channel, with all messages unread (type 63, semantics 6.2.7).
+    UpsertMembership {
+        /// The user who joins.
+        uid: Text,
+        /// The channel that the user joins.
+        channel: ChannelKey,
+        /// The version of the change. A row with the same or a higher version is not changed.
+        version: u64,
+        /// Encoded, but currently without effect: a new row always starts at seq 1.
+        join_seq: u64,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Records that the slot leader continues with the connections of only some owners (type 75, semantics 3.8.6).
+    UpdatePresenceWatermarks {
+        /// The owner shards that keep their watermarks.
+        owners: Vec<ShardAddr>,
+        /// The sequence number of the leader's next login. It becomes the watermark of all other owners.
+        next: LoginSeq,
+    },
+    /// Proposes the state that the leader of the cluster slot was started with (type 76, cluster-and-raft 4.22).
     Cluster(Box<ClusterState>),
-    /// A channel's record and lists, and the system accounts.
+    /// Changes a channel's record or lists, or the system accounts.
     Lists(ListCommand),
-    /// Rows of users.
+    /// Changes the devices, memberships or command cursors of users.
     User(UserCommand),
-    /// Events of messages.
+    /// Stores a message event or registers a stream session.
     Events(EventCommand),
-    /// What is owed to receivers.
+    /// Changes hook tasks and dead letters.
     Hooks(HookCommand),
-    /// Rules, and messages that are deleted.
+    /// Sets a retention rule, deletes messages or erases a user.
     Retention(RetentionCommand),
 }
 
-/// In mail it is what it is in a log.
+/// Serializes the command as a log entry with epoch 0, so shard messages and the slot log share one encoding.
 impl Serialize for Command {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.to_entry(Epoch(0)).serialize(serializer)
@@ -69,70 +117,88 @@ impl Serialize for Command {
 impl<'de> Deserialize<'de> for Command {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let entry = Self::from_entry(&Bytes::deserialize(deserializer)?);
-        entry.map(|(_, command)| command).map_err(|_| serde::de::Error::custom("not a command"))
+        entry.map(|(_, command)| command).map_err(|_| serde::de::Error::custom("invalid slot command encoding"))
     }
 }
 
-/// What a command did.
+/// The result of a command, as reported to its proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
+    /// The command was applied and has no further result.
     Done,
-    /// The assignment now in force; `stale` = the precondition did not hold and nothing changed.
+    /// An assignment command was processed.
     Assigned {
+        /// The assignment after the command, or the default value if the channel has none.
         assignment: Assignment,
+        /// `true` if the precondition did not hold, so that nothing changed.
         stale: bool,
     },
-    /// A list was edited: the generation that the edit was about, and the index of the command.
+    /// A list was edited.
     ListEdited {
+        /// The generation of the edited list.
         generation: u64,
+        /// The log index of the command.
         index: u64,
     },
-    /// What became of an event of a message.
+    /// A message event was processed, with this result.
     Event(Box<EventOutcome>),
-    /// The roll now in force.
+    /// The presence watermarks were updated to this value.
     PresenceWatermarks(Box<PresenceWatermarks>),
-    /// Policy forbids it: nothing changed.
+    /// A policy or a limit rejected the command. Nothing changed.
     Refused(ReasonCode),
-    /// What the proposer saw was not so any more: nothing changed.
+    /// The command's precondition no longer holds, or the command was not proposed. Nothing changed.
     Stale,
-    /// Its leader ended before it was committed: it may be applied or not.
+    /// The leader stepped down or the request timed out before the commit was known. The command may or may not be
+    /// applied.
     Unknown,
-    /// A row the command needs is damaged: the slot must stop.
+    /// A row that the command reads is corrupt. The slot must stop.
     Corrupt,
 }
 
-/// Rows that a command reads, in the order of [`Command::read_keys`]; `None` = absent.
+/// The rows that a command reads, in the order of [`Command::read_keys`]. `None` means that the row does not exist.
 pub type ReadRows = [Option<Bytes>];
-/// A row that a command writes; `None` = it goes.
+/// The key and the new value of a row that a command writes. `None` deletes the row.
 pub type WrittenRow = (Bytes, Option<Bytes>);
 
-/// Something that others keep in memory changed.
+/// A notification that a command changed state which other components cache in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppliedChange {
-    /// A channel's record or a list of it; the record as it is now, what is owed to users, and lists, by generation, that came to
-    /// their end.
+    /// A channel's record or one of its lists changed.
     Channel {
+        /// The channel that changed.
         channel: ChannelKey,
+        /// The record after the change.
         record: Box<ChannelRecord>,
+        /// The membership updates that the command added to the outbox, if any.
         outbox_entry: Option<Box<OutboxEntry>>,
+        /// The lists that the command made obsolete, each with its generation.
         obsolete_lists: Vec<(u64, ObsoleteList)>,
     },
-    /// The system accounts.
+    /// The system accounts changed.
     System,
-    /// The state of the cluster.
+    /// The cluster state changed.
     Cluster,
-    /// What is owed to receivers, in the order of the changes.
+    /// These hook tasks changed, in this order.
     HookTasks(Vec<ChangedHookTask>),
-    /// More of this log is deleted, and the events of these client_msg_nos.
-    Deletions { channel: ChannelKey, generation: u64, client_msg_nos: Vec<Text> },
+    /// Messages of a channel log were deleted.
+    Deletions {
+        /// The channel that owns the log.
+        channel: ChannelKey,
+        /// The generation of the log.
+        generation: u64,
+        /// The messages whose events were deleted too.
+        client_msg_nos: Vec<Text>,
+    },
 }
 
-/// What applying a command gives.
+/// The effects of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyResult {
+    /// The result to report to the proposer.
     pub outcome: Outcome,
-    /// Each key once.
+    /// The `meta` rows to write or delete. Each key appears once.
     pub written: Vec<WrittenRow>,
+    /// The change to apply to in-memory caches, if any.
     pub applied_change: Option<AppliedChange>,
 }
 
@@ -156,7 +222,7 @@ fn get_leader(r: &mut RowReader) -> Result<(Replica, Incarnation), CorruptRow> {
 }
 
 impl Command {
-    /// The entry's value on disk: `u8 format=1 | u64 epoch | u16 version | u16 type | body | crc32`.
+    /// Encodes the command as a slot log entry: `u8 format=1 | u64 epoch | u16 version | u16 type | body | u32 crc32`.
     #[must_use]
     pub fn to_entry(&self, epoch: Epoch) -> Bytes {
         let mut out = Vec::with_capacity(96);
@@ -218,8 +284,12 @@ impl Command {
         Bytes::from(out)
     }
 
+    /// Decodes a slot log entry into its epoch and its command.
+    ///
     /// # Errors
-    /// The entry is damaged, or of a kind this version does not know: the slot must stop (4.13).
+    ///
+    /// Returns [`CorruptRow`] if the entry is corrupt, has an unknown version or type, or reads more than
+    /// [`limits::READ_SET_MAX`] keys. The slot must then stop (cluster-and-raft 4.13).
     pub fn from_entry(entry: &Bytes) -> Result<(Epoch, Self), CorruptRow> {
         let mut row = RowReader::open(entry, 1)?;
         let r = &mut row;
@@ -261,14 +331,14 @@ impl Command {
             },
         };
         row.finish()?;
-        // A key takes a byte at least.
+        // Each key takes at least one byte of the entry, so the keys of a short entry need not be counted.
         if entry.len() > limits::READ_SET_MAX && command.read_keys(SlotId(0)).len() > limits::READ_SET_MAX {
             return Err(CorruptRow);
         }
         Ok((epoch, command))
     }
 
-    /// The `meta` keys that deciding and applying this command need (decisions A4).
+    /// Returns the `meta` keys whose rows [`Self::apply`] needs (decisions A4).
     #[must_use]
     pub fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
@@ -292,7 +362,7 @@ impl Command {
         }
     }
 
-    /// The channel that it deleted, as `outcome` says, and which generation of it.
+    /// Returns the channel and the generation that this command deleted, or `None` if `outcome` shows no such deletion.
     #[must_use]
     pub fn deleted_channel(&self, outcome: &Outcome) -> Option<(ChannelKey, u64)> {
         match (self, outcome) {
@@ -304,8 +374,11 @@ impl Command {
         }
     }
 
-    /// Applies the command of entry `index`. `rows` answers [`Self::reads`]. What it writes, it has read, or the key holds `index`,
-    /// so that there was no such row.
+    /// Applies the command at log index `index`. `rows` holds the current values of [`Self::read_keys`].
+    ///
+    /// Every key that the command writes is either one of the read keys or contains `index`, in which case the row
+    /// cannot have existed before. If a row cannot be decoded, the outcome is [`Outcome::Corrupt`] and nothing is
+    /// written.
     #[must_use]
     pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> ApplyResult {
         self.try_apply(slot, index, rows).unwrap_or_else(|CorruptRow| ApplyResult::new(Outcome::Corrupt, Vec::new()))
@@ -429,7 +502,7 @@ mod tests {
         ChannelKey { id: Text::from("b@a"), kind: 1 }
     }
 
-    /// The entry with other bytes at its end.
+    /// Encodes `command`, replaces the last `truncate_by` bytes of its body with `tail`, and recomputes the checksum.
     fn entry_with_tail(command: &Command, truncate_by: usize, tail: &[u8]) -> Bytes {
         let mut entry = command.to_entry(Epoch(7)).to_vec();
         entry.truncate(entry.len() - 4 - truncate_by);
@@ -447,11 +520,11 @@ mod tests {
         };
         assert!(read(&[0]).is_ok() && read(&[1]).is_ok());
         assert_eq!(read(&[2]), Err(CorruptRow));
-        assert_eq!(Command::from_entry(&entry_with_tail(&create(2), 0, &[0])), Err(CorruptRow), "nothing follows");
+        assert_eq!(Command::from_entry(&entry_with_tail(&create(2), 0, &[0])), Err(CorruptRow), "trailing bytes must be rejected");
         let system = |n| Command::Lists(ListCommand::System { uids: vec![Text::EMPTY; n], add: true });
         assert!(Command::from_entry(&system(limits::READ_SET_MAX).to_entry(Epoch(7))).is_ok());
         let oversized = system(limits::READ_SET_MAX + 1).to_entry(Epoch(7));
-        assert_eq!(Command::from_entry(&oversized), Err(CorruptRow), "more than a slot reads for one");
+        assert_eq!(Command::from_entry(&oversized), Err(CorruptRow), "a command with more than READ_SET_MAX keys must be rejected");
     }
 
     #[test]

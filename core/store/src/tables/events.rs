@@ -1,7 +1,8 @@
-//! Commands on the events of a message, in the slot of its channel (semantics 7.4), and on who sent it.
+//! Slot commands that store message events (semantics 7.4) and stream sessions.
 //!
-//! What deltas add up to is in the memory of whoever leads the slot. A lane that has some is registered here before the first one is
-//! answered; so a lane whose text went with its leader is not mistaken for one that never had any.
+//! Deltas are not written to the slot log. The leader of the channel's slot accumulates them in memory. Before it
+//! acknowledges the first delta of a lane, it commits a command that marks the lane as having unsaved deltas. After a
+//! leader change, a lane whose deltas were lost can therefore be distinguished from a lane that never had any.
 
 use super::command::{ApplyResult, Outcome, ReadRows};
 use super::hooks::StreamHookParams;
@@ -17,73 +18,100 @@ use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_base::limits;
 use wukong_proto::Text;
 
-/// The lane of the event that ends a message; there is no other event in it.
+/// The key of the reserved lane for the event that finishes a message. This lane has no other events.
 pub const FINISH_LANE: &str = "__finish__";
-/// What the end of a message is to each lane that was open.
+/// The event type that is recorded in each lane that a finish event closes.
 const CLOSE_EVENT_TYPE: &str = "stream.close";
 
+/// A slot command for message events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventCommand {
-    /// 43: an event, or the first delta of a lane. 69: the same with an announcement.
+    /// Stores an event, or marks a lane as open on its first delta (type 43, or type 69 if it has `hook_params`).
     Append(Box<AppendEvent>),
-    /// 68: events of this message may leave out who sent it. `channel` is named as the sender does.
-    Register { channel: ChannelKey, client_msg_no: Text, session: StreamSession },
+    /// Registers the sender of a message, so that its events may omit `from_uid` (type 68).
+    Register {
+        /// The channel, with the id that the sender used.
+        channel: ChannelKey,
+        /// The id that the sender gave the message.
+        client_msg_no: Text,
+        /// The sender, the id and the audience of the message.
+        session: StreamSession,
+    },
 }
 
-/// One event. Of a delta only its lane is stored.
+/// An event to apply to a message. For a delta, only the opening of its lane is stored, not its content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppendEvent {
+    /// The channel of the message.
     pub channel: ChannelKey,
+    /// The id that the sender gave the message.
     pub client_msg_no: Text,
+    /// The `event_key` of the target lane.
     pub lane: Text,
+    /// The producer's id of the event, used to detect duplicates within the lane.
     pub event_id: Text,
+    /// The type of the event, such as `stream.close`.
     pub event_type: Text,
+    /// The `visibility` field of the event, copied to the lane.
     pub visibility: Text,
+    /// The time of the event in Unix milliseconds.
     pub occurred_at: i64,
+    /// The effect of the event on the lane.
     pub change: LaneChange,
-    /// By lane, as JSON text: what takes the place of the stored ones.
+    /// Pairs of a lane key and JSON text. Each replaces the stored snapshot of its lane.
     pub snapshots: Vec<(Text, Bytes)>,
-    /// In the same entry, so that no lane ends without its receivers being owed that.
+    /// The parameters for the hook tasks of the lanes that this event ends, or `None` to enqueue no tasks. The tasks
+    /// are written by the same log entry, so a lane cannot end without them.
     pub hook_params: Option<StreamHookParams>,
-    /// As in [`MessageEvents`].
+    /// The id of the message if it has an audience, otherwise 0. See [`MessageEvents::restricted_message_id`].
     pub restricted_message_id: u64,
 }
 
-/// What an event does to its lane.
+/// The effect of an event on its lane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LaneChange {
-    /// Deltas begin, or begin again behind a snapshot.
+    /// Marks the lane as open with unsaved deltas. Used for the first delta of a lane and the first after a snapshot.
     Open,
-    /// It is the last event of the lane, and nothing else.
+    /// Records the event as the most recent one of the lane, with no other effect.
     #[default]
     RecordOnly,
+    /// Replaces the content of the lane with its entry in [`AppendEvent::snapshots`].
     Snapshot,
+    /// Ends the lane.
     End {
+        /// The new status. It must be terminal.
         status: LaneStatus,
+        /// The producer's reason code.
         reason: u8,
+        /// The producer's error message. May be empty.
         error: Text,
     },
-    /// Every lane that is open ends, and the message is complete.
+    /// Closes every lane that has not ended, and marks the message as complete.
     Finish,
 }
 
-/// What became of an event, and its lane then.
+/// The result of applying an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventOutcome {
+    /// Whether the event was applied, and if not, why.
     pub result: EventResult,
+    /// The state of the event's lane. For [`EventResult::DeltasLost`], the lane whose deltas were lost.
     pub lane: Lane,
-    /// Of all snapshots of the message.
+    /// The total size of the message's snapshots in bytes.
     pub bytes: usize,
 }
 
+/// Whether an event was applied. Only [`EventResult::Applied`] changes the stored row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventResult {
+    /// The event was stored.
     Applied,
-    /// It was applied before, or its lane is over: nothing changed. The seq is that of the event, if it is known.
+    /// The event is a duplicate, or its lane has already ended. For a duplicate, the returned lane has the seq of the
+    /// original event.
     Unchanged,
-    /// What deltas of this lane added up to is not known any more: it takes a snapshot.
+    /// The unsaved deltas of a lane were lost in a leader change. The producer must send a snapshot to continue.
     DeltasLost,
-    /// The message has as many lanes, or bytes, as it may have.
+    /// The event would exceed the message's limit on lanes or on snapshot bytes.
     Full,
 }
 
@@ -134,7 +162,7 @@ impl EventCommand {
                 }
                 out.extend_from_slice(&e.occurred_at.to_be_bytes());
                 e.change.put(out);
-                assert!(e.snapshots.len() <= usize::from(u8::MAX), "more lanes than a command may hold");
+                assert!(e.snapshots.len() <= usize::from(u8::MAX), "too many lane snapshots for one command (maximum 255)");
                 out.push(e.snapshots.len() as u8);
                 for (lane, snapshot) in &e.snapshots {
                     put_text(out, lane);
@@ -220,7 +248,9 @@ impl AppendEvent {
         self.snapshots.iter().find(|(key, _)| key == lane).map(|(_, snapshot)| snapshot)
     }
 
-    /// The reducer of semantics 7.4.2 to 7.4.5. Unless the event is applied, what it leaves of `events` is for nobody.
+    /// Applies the event to `events` as specified in semantics 7.4.2 to 7.4.5.
+    ///
+    /// Unless the result is `Applied`, `events` may be partially modified and must not be stored.
     fn reduce(&self, events: &mut MessageEvents) -> (EventResult, Lane) {
         let outcome = |result, lane: &Lane| (result, lane.clone());
         let new = Lane { key: self.lane.clone(), ..Lane::default() };
@@ -277,7 +307,7 @@ impl AppendEvent {
         outcome(EventResult::Applied, &events.lanes[at])
     }
 
-    /// The event is the last one of a lane.
+    /// Assigns the next seq to this event and records it as the most recent event of the lane at index `at`.
     fn record(&self, events: &mut MessageEvents, at: usize, event_type: Text, change: &LaneChange) {
         events.last_seq = events.last_seq.saturating_add(1);
         let lane = &mut events.lanes[at];
@@ -293,7 +323,7 @@ impl AppendEvent {
             LaneChange::Finish => lane.status = LaneStatus::Closed,
             LaneChange::Open | LaneChange::RecordOnly | LaneChange::Snapshot => {}
         }
-        // No lane is beyond the 255th.
+        // The cast is lossless, because a message has at most 255 lanes.
         events.applied.push(AppliedEvent { lane: at as u8, id: self.event_id.clone(), seq: events.last_seq });
         let excess = events.applied.len().saturating_sub(limits::EVENT_IDS_MAX);
         events.applied.drain(..excess);
@@ -316,7 +346,7 @@ mod tests {
         AppendEvent { snapshots, ..event(lane, id, change) }
     }
 
-    /// Applies it as the slot does: what is not applied leaves nothing.
+    /// Applies `e` as the slot does: `events` changes only if the result is `Applied`.
     fn apply(events: &mut MessageEvents, e: &AppendEvent) -> (EventResult, u64, LaneStatus) {
         let mut after = events.clone();
         let (result, lane) = e.reduce(&mut after);
@@ -342,7 +372,7 @@ mod tests {
         assert_eq!(
             apply(&mut m, &event("a", "1", LaneChange::RecordOnly)),
             (EventResult::Unchanged, 1, LaneStatus::Unopened),
-            "not only the last"
+            "a duplicate of an event before the last one must be detected"
         );
         assert_eq!(
             apply(&mut m, &event("b", "9", LaneChange::Snapshot)),
@@ -365,7 +395,7 @@ mod tests {
         assert_eq!(
             apply(&mut m, &event("a", "h", LaneChange::Open)),
             (EventResult::Applied, 1, LaneStatus::Open),
-            "and deltas may follow"
+            "deltas must be accepted again after a snapshot"
         );
         assert_eq!(apply(&mut m, &end("a", "f", Some("xy"))), (EventResult::Applied, 2, LaneStatus::Closed));
         assert_eq!(m.lanes[0].snapshot, text_snapshot("xy"));
@@ -398,12 +428,12 @@ mod tests {
             );
         }
         assert_eq!(apply(&mut m, &event("more", "1", LaneChange::RecordOnly)).0, EventResult::Full);
-        let text = alloc::string::String::from_utf8(vec![b'x'; limits::EVENT_SNAPSHOT_BYTES_MAX]).expect("text");
+        let text = alloc::string::String::from_utf8(vec![b'x'; limits::EVENT_SNAPSHOT_BYTES_MAX]).expect("ASCII is valid UTF-8");
         assert_eq!(apply(&mut m, &end("0", "2", Some(&text))).0, EventResult::Full);
         assert_eq!(
             apply(&mut m, &event(FINISH_LANE, "f", LaneChange::Finish)).0,
             EventResult::Applied,
-            "it can always end"
+            "a message at its lane limit must still accept the finish event"
         );
         for i in 0..2 * limits::EVENT_IDS_MAX {
             apply(&mut m, &event("0", &alloc::format!("{i}"), LaneChange::RecordOnly));

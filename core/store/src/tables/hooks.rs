@@ -1,4 +1,6 @@
-//! Commands on what is owed to receivers (docs/guide/hooks.md). One command makes many changes, so that a busy slot pays for few entries.
+//! The slot command that changes hook tasks and dead letters (docs/guide/hooks.md).
+//!
+//! One command carries many changes, so that a busy slot needs only a few log entries for its hooks.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use super::events::{AppendEvent, FINISH_LANE};
@@ -18,56 +20,116 @@ use wukong_base::limits;
 use wukong_base::map::BTreeMap;
 use wukong_proto::Text;
 
-/// 70: changes, in order.
+/// A batch of changes to the hook tables (type 70).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookCommand {
-    /// Steady milliseconds.
+    /// The time of the proposal in steady clock milliseconds.
     pub now_ms: u64,
+    /// The changes, which are applied in order.
     pub changes: Vec<HookChange>,
 }
 
+/// A single change in a [`HookCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HookChange {
-    /// Seqs of a log are owed, as far as they never were. `last`: no other list of absent people follows for them.
-    Enqueue { task: HookTask, last: bool },
-    /// It is owed, whatever was before.
+    /// Enqueues messages of a channel log. Seqs at or below the [`FeedCursor`] were enqueued before and are skipped.
+    Enqueue {
+        /// The task to enqueue. Its subject must be [`TaskSubject::Log`].
+        task: HookTask,
+        /// Whether to advance the feed cursor. `false` if more offline recipients follow for the same seqs.
+        last: bool,
+    },
+    /// Enqueues the task unconditionally, even if its items were enqueued or delivered before.
     Replay(HookTask),
-    /// Those of these old status lines that are still true are owed behind the newer ones of their user.
+    /// Enqueues old status lines again, after the user's pending lines. Lines that no longer match the current state of
+    /// their connection are dropped.
     ReplayStatus(HookTask),
-    /// Places up to this one are owed no more. `name`: see [`keys::task_name`].
-    MarkDelivered { name: Bytes, up_to: u64 },
-    /// The same, and they are a dead letter.
-    MoveToDeadLetter { name: Bytes, up_to: u64, cause: DeadLetterCause, at_ms: u64, error: Text },
-    /// A dead letter goes, and is owed again if `retry`. The outcome is `Stale` if it is not there.
-    RemoveDeadLetter { index: u64, part: u16, retry: bool },
-    /// A connection with its device flag came (true) or went. Those of other epochs end first, also without such news.
-    Status { receiver: Receiver, uid: Text, epoch: Epoch, update: Option<((ConnRef, u8), bool)> },
-    /// The leader of this epoch found these connections when it began: reported ones that are not among them end, the others come.
-    ResyncStatus { receiver: Receiver, uid: Text, epoch: Epoch, conns: Vec<(ConnRef, u8)> },
+    /// Removes delivered items from a task, and deletes the task if no items remain.
+    MarkDelivered {
+        /// The name of the task, from [`keys::task_name`].
+        name: Bytes,
+        /// The position of the last delivered item.
+        up_to: u64,
+    },
+    /// Moves items from a task into a new dead letter, and deletes the task if no items remain.
+    MoveToDeadLetter {
+        /// The name of the task, from [`keys::task_name`].
+        name: Bytes,
+        /// The position of the last item to move.
+        up_to: u64,
+        /// The reason why the delivery was abandoned.
+        cause: DeadLetterCause,
+        /// The time when the delivery was abandoned, in Unix milliseconds.
+        at_ms: u64,
+        /// The error of the last delivery attempt.
+        error: Text,
+    },
+    /// Deletes a dead letter. The outcome of the command is [`Outcome::Stale`] if the dead letter does not exist.
+    RemoveDeadLetter {
+        /// The `index` field of the [`DeadLetterId`].
+        index: u64,
+        /// The `part` field of the [`DeadLetterId`].
+        part: u16,
+        /// Whether to enqueue the items of the dead letter again.
+        retry: bool,
+    },
+    /// Enqueues the status line for a connection that went online or offline.
+    ///
+    /// Connections that were reported in another epoch are first reported as offline, even if `update` is `None`.
+    Status {
+        /// The receiver of the status feed.
+        receiver: Receiver,
+        /// The user who owns the connection.
+        uid: Text,
+        /// The epoch of the proposing slot leader.
+        epoch: Epoch,
+        /// The connection with its device flag, and `true` if it went online or `false` if it went offline.
+        update: Option<((ConnRef, u8), bool)>,
+    },
+    /// Reconciles a user's reported connections with those that a new slot leader found.
+    ///
+    /// Connections from another epoch that are not in `conns` are reported as offline. Connections in `conns` that were
+    /// not reported yet are reported as online.
+    ResyncStatus {
+        /// The receiver of the status feed.
+        receiver: Receiver,
+        /// The user who owns the connections.
+        uid: Text,
+        /// The epoch of the new slot leader.
+        epoch: Epoch,
+        /// The user's live connections with their device flags.
+        conns: Vec<(ConnRef, u8)>,
+    },
 }
 
-/// Who is told when an event ends lanes, and what they are told beside the lanes.
+/// The data that is needed to enqueue hook tasks for the lanes that an event ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamHookParams {
+    /// The receivers to notify. Each gets one task per ended lane.
     pub receivers: Vec<Receiver>,
+    /// The uid of the sender of the message.
     pub from_uid: Text,
+    /// The id of the message that the lanes belong to.
     pub message_id: i64,
-    /// Who may see the message beside its sender, sorted. Empty: everybody in the channel.
+    /// The users, besides the sender, who may see the message, sorted. Empty means all channel members.
     pub audience: Vec<Text>,
-    /// Steady milliseconds.
+    /// The time of the proposal in steady clock milliseconds.
     pub now_ms: u64,
 }
 
-/// A debt as a command left it; `None`: it is paid.
+/// The state of a hook task after a command changed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedHookTask {
+    /// The feed that the task belongs to.
     pub feed: Feed,
+    /// The full `meta` key of the task.
     pub key: Bytes,
+    /// The new value, or `None` if the task is completed and its row was deleted.
     pub task: Option<HookTask>,
 }
 
 impl HookChange {
-    /// In a command, about.
+    /// Returns the approximate encoded size of the change in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -158,7 +220,8 @@ impl HookChange {
         })
     }
 
-    /// The key of the debt that it changes, and of the other row that it needs.
+    /// Returns the keys that the change reads: first that of the hook task, then that of a feed cursor, a dead letter
+    /// or the reported connections.
     fn read_keys(&self, slot: SlotId) -> [Option<Bytes>; 2] {
         match self {
             Self::Enqueue {
@@ -212,7 +275,7 @@ impl HookCommand {
     pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let (mut rows, mut applier) = (rows.iter(), HookApplier::new(slot, index, self.now_ms));
         for change in &self.changes {
-            // A change before it in this command knows better than what was read.
+            // A row that an earlier change in this command wrote takes precedence over the row that was read.
             let mut latest_row = |key: Bytes| {
                 let read = rows.next();
                 let row = applier.written.get(&key).or(read).cloned().flatten();
@@ -245,7 +308,8 @@ impl StreamHookParams {
         })
     }
 
-    /// Owes the lanes that `event` ended; `before` is the seq of the event before it.
+    /// Enqueues a hook task for each receiver and each lane that `event` ended. `previous_seq` is the message's last
+    /// event seq before `event` was applied.
     pub(super) fn apply(
         &self,
         (slot, index): (SlotId, u64),
@@ -275,7 +339,7 @@ impl StreamHookParams {
     }
 }
 
-/// A row that a change needs.
+/// A key that a change reads, and its current value (`None` if the row does not exist).
 struct KeyedRow {
     key: Bytes,
     row: Option<Bytes>,
@@ -287,12 +351,12 @@ impl KeyedRow {
     }
 }
 
-/// What one entry has done so far.
+/// Accumulates the effects of one log entry on the hook tables.
 struct HookApplier {
     slot: SlotId,
     index: u64,
     now_ms: u64,
-    /// Rows that it has numbered.
+    /// The number of tasks and dead letters that were given a new `(index, part)` key so far.
     part_count: u16,
     written: BTreeMap<Bytes, Option<Bytes>>,
     changed: Vec<ChangedHookTask>,
@@ -323,11 +387,13 @@ impl HookApplier {
         part
     }
 
+    /// Writes the task at `key`, or deletes it if `task` is `None`.
     fn set(&mut self, feed: Feed, key: Bytes, task: Option<HookTask>) {
         self.written.insert(key.clone(), task.as_ref().map(HookTask::to_bytes));
         self.changed.push(ChangedHookTask { feed, key, task });
     }
 
+    /// Stores `task` under a new key.
     fn add(&mut self, task: HookTask) {
         let key = keys::numbered_task(self.slot, task.feed, self.index, self.next_part());
         self.set(task.feed, key, Some(HookTask { since_ms: self.now_ms, ..task }));
@@ -392,6 +458,7 @@ impl HookApplier {
         Ok(())
     }
 
+    /// Applies `change` to the user's reported connections and enqueues the status lines that it returns.
     fn update_status(
         &mut self,
         receiver: Receiver,
@@ -409,6 +476,8 @@ impl HookApplier {
         self.enqueue_lines(Feed { to: receiver, kind: FeedKind::Status }, uid, lines, task)
     }
 
+    /// Enqueues the part of `task` above the feed cursor. `extendable` is the row of the log's task to extend, or
+    /// `None` to create a separate task.
     fn enqueue(
         &mut self,
         task: &HookTask,
@@ -435,6 +504,7 @@ impl HookApplier {
         Ok(())
     }
 
+    /// Appends `new` to the user's status task. Above `limits::STATUS_LINES_MAX` lines, the oldest lines are dropped.
     fn enqueue_lines(
         &mut self,
         feed: Feed,
@@ -452,7 +522,8 @@ impl HookApplier {
         while lines.len() > limits::STATUS_LINES_MAX {
             let oldest = lines.remove(0);
             delivered_to += 1;
-            // Back ends go by the last line of each device flag.
+            // Backends rely on the last line for each device flag, so move such a line to the end instead of dropping
+            // it.
             if lines.iter().all(|line| line.device_flag != oldest.device_flag) {
                 lines.push(StatusLine { total_online_count, ..oldest });
             }
@@ -464,7 +535,10 @@ impl HookApplier {
     }
 }
 
-/// The lines that follow from news of the leader of `epoch`, which found these connections `alive`. News that is none gives none.
+/// Applies an update from the slot leader of `epoch` to `reported`, and returns the resulting status lines.
+///
+/// If the epoch changed, reported connections that are not in `alive` go offline. Then the connections in `alive` go
+/// online, and `update` is applied. A step that changes nothing produces no line.
 fn update_reported(
     reported: &mut ReportedConns,
     epoch: Epoch,

@@ -1,7 +1,8 @@
-//! Commands on a channel's record and lists, in the slot of the channel (semantics 6.8, 8.4), and on the system accounts in slot 0.
+//! Slot commands that change a channel's record and lists (semantics 6.8, 8.4), and the system accounts in slot 0.
 //!
-//! A list's rows are keyed by its generation, which a command names as its proposer saw it: what it reads is known from its bytes.
-//! Should the list have begun anew meanwhile, nothing happens, and the proposer looks again.
+//! List entries are keyed by the generation of their list. A command contains the generation that its proposer saw, so
+//! its read keys follow from the command alone. If the generation has changed when the command is applied, the outcome
+//! is [`Outcome::Stale`], and the proposer reads the record again.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::keys;
@@ -19,51 +20,94 @@ use wukong_proto::Text;
 /// A change of a channel's record, of one of its lists, or of the system accounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListCommand {
-    /// 6: writes the flags; makes the record if there is none.
-    SetRecord { channel: ChannelKey, flags: ChannelFlags, now_ms: u64 },
-    /// 10: sets `disband`, if there is a record.
-    Disband { channel: ChannelKey, now_ms: u64 },
-    /// 7: who is on a list.
+    /// Sets the flags of a channel record, and creates the record if it does not exist (type 6).
+    SetRecord {
+        /// The channel whose record is written.
+        channel: ChannelKey,
+        /// The new flags. They replace all previous flags.
+        flags: ChannelFlags,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Sets the `disband` flag. Does nothing if the channel has no record (type 10).
+    Disband {
+        /// The channel to disband.
+        channel: ChannelKey,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Changes the entries of a list (type 7).
     Edit(ListEdit),
-    /// 23, 24: system accounts.
-    System { uids: Vec<Text>, add: bool },
-    /// 64: the rows that these commands owed are committed.
-    CompleteOutbox { indexes: Vec<u64> },
-    /// 66: rows of a list that another one took the place of go; with the last ones, what is known of it.
-    PurgeObsolete { generation: u64, obsolete: ObsoleteList, uids: Vec<Text>, last: bool },
+    /// Adds or removes system accounts (type 23).
+    System {
+        /// The affected users.
+        uids: Vec<Text>,
+        /// `true` to add the users, `false` to remove them.
+        add: bool,
+    },
+    /// Deletes outbox entries whose membership updates are committed in the users' slots (type 64).
+    CompleteOutbox {
+        /// The log indexes of the commands that wrote the outbox entries.
+        indexes: Vec<u64>,
+    },
+    /// Deletes a batch of entries of an obsolete list (type 66).
+    PurgeObsolete {
+        /// The generation of the obsolete list.
+        generation: u64,
+        /// The channel and the kind of the obsolete list.
+        obsolete: ObsoleteList,
+        /// The users whose entries are deleted.
+        uids: Vec<Text>,
+        /// Whether this is the last batch. If so, the [`ObsoleteList`] row is deleted too.
+        last: bool,
+    },
 }
 
-/// An edit of a list: at most `limits::COMMAND_UIDS_MAX` uids, each once.
+/// An edit of one list of a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListEdit {
+    /// The channel that owns the list.
     pub channel: ChannelKey,
+    /// The list to edit.
     pub list: ListKind,
+    /// The operation to perform on `uids`.
     pub op: ListOp,
-    /// The generation that it is about; 0: the list has not begun.
+    /// The expected generation of the list. 0 means that the list has not been started.
     pub generation: u64,
-    /// The generation of the members, where the edit asks who is one; 0: nobody is. Where members were replaced: that of the list being
-    /// staged, whose members take part already.
+    /// The expected generation of the member list, if the edit must look up which of `uids` are members. 0 means that
+    /// there is no such list.
+    ///
+    /// For [`ListOp::Replaced`] on the member list, this is the generation of the staged list, whose users already
+    /// count as members.
     pub members_generation: u64,
-    /// The channel's end, for the membership rows of who joins.
+    /// The update for the membership rows of the affected users, including the channel's last seq.
     pub membership_change: MembershipChange,
+    /// The time of the proposal in Unix milliseconds.
     pub now_ms: u64,
+    /// The affected users: at most `limits::COMMAND_UIDS_MAX`, without duplicates.
     pub uids: Vec<Text>,
 }
 
-/// What an edit does.
+/// The operation of a [`ListEdit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListOp {
+    /// Adds the users to the current list.
     Add,
+    /// Removes the users from the current list.
     Remove,
-    /// Adds to a list that is to take the place of the one in force. The first edit begins it, and its index is the generation of the
-    /// following ones; the last one puts it in force.
+    /// Adds the users to a staged list that will replace the current list. A large list is staged in several edits.
     Set {
+        /// The id of the API call that builds the staged list. An edit that continues another call's list is stale.
         staged_by: u64,
+        /// Whether this edit starts the staged list. Its log index is the generation that the following edits use.
         first: bool,
+        /// Whether this edit completes the staged list and makes it the current list.
         last: bool,
     },
-    /// These were on a list that another one took the place of: nothing changes in the lists. Who is not on the new one has their
-    /// conversation again, if that was the deny list and they are a member; it ends, if that was the list of members.
+    /// Updates the membership rows of users who were on a list that has been replaced. The lists do not change.
+    ///
+    /// Only users who are not on the new list are affected. After a deny list was replaced, those who are members get
+    /// their conversation back. After the member list was replaced, their membership ends.
     Replaced,
 }
 
@@ -145,7 +189,7 @@ impl ListCommand {
         }
     }
 
-    /// `None`: of no kind that is known here.
+    /// Decodes a command body. Returns `Ok(None)` if `kind` is not the type of a list command.
     pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
             6 => Self::SetRecord { channel: get_channel(r)?, flags: get_flags(r)?, now_ms: r.u64()? },
@@ -172,7 +216,8 @@ impl ListCommand {
         }))
     }
 
-    /// The keys that it reads. Rows keyed by the index of the entry itself are known to be absent.
+    /// Returns the keys that the command reads. Keys that contain the command's own log index are omitted, because
+    /// those rows cannot exist yet.
     pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::SetRecord { channel, .. } | Self::Disband { channel, .. } => vec![keys::record(slot, channel)],
@@ -211,6 +256,7 @@ impl ListCommand {
                 ApplyResult::done(indexes.iter().map(|i| (keys::outbox_entry(slot, *i), None)).collect())
             }
             Self::PurgeObsolete { last, .. } => {
+                // The first key is that of the `ObsoleteList` row, which is kept until the last batch.
                 let keep = usize::from(!*last);
                 ApplyResult::done(self.read_keys(slot).into_iter().skip(keep).map(|key| (key, None)).collect())
             }
@@ -218,7 +264,7 @@ impl ListCommand {
     }
 }
 
-/// The record with what else changes.
+/// Updates the version and the timestamps of `record`, and returns a result that writes it together with `rows`.
 fn write_record(
     slot: SlotId,
     channel: &ChannelKey,
@@ -243,7 +289,7 @@ fn write_record(
 }
 
 impl ListEdit {
-    /// Whether the edit asks which of the uids are members.
+    /// Returns `true` if the edit must look up which of its uids are members.
     fn needs_member_rows(&self) -> bool {
         let needs = match self.list {
             ListKind::Denied => matches!(self.op, ListOp::Remove | ListOp::Replaced),
@@ -257,6 +303,8 @@ impl ListEdit {
         self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
+    /// Returns the key of the record, then each uid's key in the edited list (unless the edit starts a generation),
+    /// then each uid's key in the member list (if needed). The methods below index `rows` in this order.
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let mut keys = vec![keys::record(slot, &self.channel)];
         if !self.starts_generation() {
@@ -338,14 +386,15 @@ impl ListEdit {
         Ok(applied)
     }
 
-    /// Whose membership rows follow (6.2.4, 6.2.5, 6.2.8).
+    /// Returns the users whose membership rows this edit must update, or `None` if there are none (semantics 6.2.4,
+    /// 6.2.5, 6.2.8).
     fn outbox_uids(&self, rows: &ReadRows) -> Option<Vec<Text>> {
         let is_person = self.channel.kind == channel_type::PERSON;
         if self.channel.kind == channel_type::LIVE || self.uids.is_empty() {
             return None;
         }
         match (self.list, self.op) {
-            // Who is a member already keeps what they have.
+            // Existing members keep their membership rows unchanged.
             (ListKind::Members, ListOp::Add) if !is_person && !self.starts_generation() => {
                 let new = self.uids.iter().zip(&rows[1..]).filter(|(_, row)| row.is_none());
                 Some(new.map(|(u, _)| u.clone()).collect::<Vec<_>>()).filter(|new| !new.is_empty())
@@ -371,13 +420,13 @@ impl ListEdit {
         }
     }
 
-    /// Whether the uid at `i`, who was on a list of members, is on the one in force, or on the one being staged.
+    /// Returns `true` if `uids[i]`, who was on a replaced member list, is on the current or the staged member list.
     fn is_listed(&self, rows: &ReadRows, i: usize) -> bool {
         let lists = usize::from(!self.starts_generation()) + usize::from(self.needs_member_rows());
         (0..lists).any(|list| rows.get(1 + list * self.uids.len() + i).is_some_and(Option::is_some))
     }
 
-    /// Whether the uid at `i`, who was denied, takes part in the channel again.
+    /// Returns `true` if `uids[i]`, who was on the deny list, becomes a participant of the channel again.
     fn rejoins(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
         let exists = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
         let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
@@ -414,14 +463,14 @@ mod tests {
         }
     }
 
-    /// A table of rows, as the slot keeps them.
+    /// An in-memory stand-in for the `meta` rows of a slot.
     #[derive(Default)]
     struct Rows(alloc::collections::BTreeMap<Bytes, Bytes>);
 
     impl Rows {
         fn apply(&mut self, index: u64, command: &ListCommand) -> Outcome {
             let rows: Vec<_> = command.read_keys(SLOT).iter().map(|k| self.0.get(k).cloned()).collect();
-            let applied = command.apply(SLOT, index, &rows).expect("whole rows");
+            let applied = command.apply(SLOT, index, &rows).expect("the rows should be valid");
             for (key, row) in applied.written {
                 match row {
                     Some(row) => self.0.insert(key, row),
@@ -436,12 +485,12 @@ mod tests {
         }
 
         fn record(&self) -> ChannelRecord {
-            ChannelRecord::decode(&self.0[&keys::record(SLOT, &group())]).expect("a record")
+            ChannelRecord::decode(&self.0[&keys::record(SLOT, &group())]).expect("the record should decode")
         }
 
         fn members(&self) -> Vec<Text> {
             let (from, to) = keys::list_range(SLOT, &group(), ListKind::Members, self.record().lists[0].generation, "");
-            self.0.range(from..to).map(|(k, _)| keys::parse_list_entry(k, &group()).expect("a uid")).collect()
+            self.0.range(from..to).map(|(k, _)| keys::parse_list_entry(k, &group()).expect("the key should contain a uid")).collect()
         }
     }
 
@@ -453,7 +502,7 @@ mod tests {
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["a".into(), "b".into(), "c".into()], 3));
         rows.edit(7, edit(ListOp::Remove, 5, &["a", "x"]));
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["b".into(), "c".into()], 2));
-        // What another proposer saw is not so any more.
+        // The proposer expects generation 0, which is no longer current.
         assert_eq!(rows.edit(8, edit(ListOp::Add, 0, &["z"])), Outcome::Stale);
         assert_eq!(rows.record().version, 7);
     }
@@ -471,10 +520,10 @@ mod tests {
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["c".into(), "d".into()], 2));
         rows.edit(9, edit(part(true, true), 0, &[]));
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec![], 0));
-        // What they took the place of is swept, and nothing is left of it.
+        // Purging the replaced lists removes all of their rows.
         for generation in [5, 6] {
             let obsolete =
-                ObsoleteList::decode(&rows.0[&keys::obsolete_list(SLOT, generation)]).expect("known as dead");
+                ObsoleteList::decode(&rows.0[&keys::obsolete_list(SLOT, generation)]).expect("the replaced list should be marked obsolete");
             let uids = ["a", "b", "c", "d"].map(Text::from).to_vec();
             rows.apply(10, &ListCommand::PurgeObsolete { generation, obsolete, uids, last: true });
         }
@@ -488,14 +537,14 @@ mod tests {
     fn member_changes_stay_in_outbox_until_completed() {
         let mut rows = Rows::default();
         rows.edit(5, edit(ListOp::Add, 0, &["a"]));
-        let outbox_entry = OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 5)]).expect("owed");
+        let outbox_entry = OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 5)]).expect("the outbox entry should decode");
         assert_eq!(
             (outbox_entry.uids, outbox_entry.membership_change.live, outbox_entry.membership_change.last_seq),
             (vec!["a".into()], true, 4)
         );
         rows.apply(6, &ListCommand::CompleteOutbox { indexes: vec![5] });
         assert!(!rows.0.contains_key(&keys::outbox_entry(SLOT, 5)));
-        // Off the deny list: only members have a row again.
+        // After a removal from the deny list, only members get their membership row back.
         let deny = |op, generation, members_generation| ListEdit {
             list: ListKind::Denied,
             members_generation,
@@ -504,10 +553,10 @@ mod tests {
         rows.edit(7, deny(ListOp::Add, 0, 0));
         rows.edit(8, deny(ListOp::Remove, 7, 5));
         assert_eq!(
-            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 8)]).expect("owed").uids,
+            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 8)]).expect("the outbox entry should decode").uids,
             vec![Text::from("a")]
         );
-        // Another deny list took the place of theirs: who is on the new one stays denied.
+        // After the deny list is replaced, a user who is also on the new list stays denied.
         rows.edit(9, edit(ListOp::Add, 5, &["b"]));
         let denied = ListEdit { uids: vec!["b".into()], ..deny(ListOp::Add, 7, 0) };
         rows.edit(10, denied);
@@ -518,10 +567,10 @@ mod tests {
         let before = rows.record().lists;
         rows.edit(11, replaced(&["a", "b", "s"]));
         assert_eq!(
-            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 11)]).expect("owed").uids,
+            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 11)]).expect("the outbox entry should decode").uids,
             vec![Text::from("a")]
         );
-        assert_eq!(rows.record().lists, before, "the lists are as they were");
+        assert_eq!(rows.record().lists, before, "ListOp::Replaced must not change the lists");
     }
 
     #[test]
@@ -530,7 +579,7 @@ mod tests {
         let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
         let disband = ListCommand::Disband { channel: group(), now_ms: 1 };
         rows.apply(1, &disband);
-        assert!(rows.0.is_empty(), "no record is made");
+        assert!(rows.0.is_empty(), "Disband must not create a record");
         rows.edit(5, edit(ListOp::Add, 0, &["a"]));
         rows.apply(6, &ListCommand::SetRecord { channel: group(), flags, now_ms: 3 });
         rows.apply(7, &disband);

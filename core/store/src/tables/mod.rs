@@ -1,4 +1,7 @@
-//! The tables of a slot, which hold all metadata, and the commands that change them: pure functions from rows to rows.
+//! The tables of a slot, which hold all metadata, and the commands that change them.
+//!
+//! Each [`Command`] is a pure function from the rows that it reads to the rows that it writes, so all replicas of a
+//! slot reach the same state.
 
 pub mod assignment;
 pub mod command;

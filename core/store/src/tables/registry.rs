@@ -1,5 +1,7 @@
-//! All tables of rows on disk, each once: where its rows are, what they are called, and whether one is sound. `wukongim check-data`,
-//! the fuzz target `stored` and docs/internals/storage.md take them from here.
+//! The registry of all tables on disk, with the key prefix, the name and a validation function for each.
+//!
+//! `wukongim check-data`, the fuzz target `stored` and the generated table in docs/internals/storage.md all use this
+//! registry.
 
 use super::Command;
 use crate::cluster::ClusterState;
@@ -17,21 +19,22 @@ use crate::{Family, Record};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A table of rows.
+/// The description of one table on disk.
 #[derive(Clone, Copy, Debug)]
 pub struct Table {
+    /// The column family that contains the table.
     pub family: Family,
-    /// The byte behind the slot. `None`: the family is one table.
+    /// The table id, which is the key byte after the slot id. `None` if the table is the whole column family.
     pub byte: Option<u8>,
-    /// Its rows belong to the node, not to a slot.
+    /// Whether the rows belong to the node rather than to a slot. Their keys then start with [`NODE_SLOT`].
     pub is_node_scoped: bool,
-    /// Its rows in words, as `check-data` counts them.
+    /// The name under which `check-data` reports the number of rows.
     pub name: &'static str,
-    /// What follows the slot and the byte.
+    /// The layout of the key after the slot id and the table id, for the documentation.
     pub key: &'static str,
-    /// The form of its rows, and what they are for if that is not clear.
+    /// The type of the values and, where needed, their purpose, for the documentation.
     pub row: &'static str,
-    /// Reads a row, by its key and itself, and writes it again. `None`: its form or its checksum is wrong.
+    /// The function that validates a row of this table by decoding it and encoding it again.
     pub reencode: ReencodeFn,
 }
 
@@ -54,13 +57,15 @@ fn reencode_entry(_: &[u8], row: &Bytes) -> Option<Bytes> {
     Command::from_entry(row).ok().map(|(epoch, command)| command.to_entry(epoch))
 }
 
-/// A row of `meta` that waits for the rest of its snapshot.
+/// Re-encodes a staged snapshot row with the function of the `meta` table that the row belongs to.
 fn reencode_snapshot_row(key: &[u8], row: &Bytes) -> Option<Bytes> {
     let byte = Some(*key.get(3)?);
     (TABLES.iter().find(|t| t.family == Family::Meta && t.byte == byte)?.reencode)(key, row)
 }
 
-/// See [`Table::reencode`].
+/// A function that takes the key and the value of a row, decodes the value and encodes it again.
+///
+/// It returns `None` if the format or the checksum is invalid.
 pub type ReencodeFn = fn(&[u8], &Bytes) -> Option<Bytes>;
 
 const fn slot_table(
@@ -89,7 +94,7 @@ impl Table {
         Self { is_node_scoped: true, ..self }
     }
 
-    /// The table of a key.
+    /// Returns the table that `key` belongs to, or `None` if the key matches no table.
     #[must_use]
     pub fn for_key(family: Family, key: &[u8]) -> Option<&'static Self> {
         let is_node_scoped = key.get(..2)? == NODE_SLOT.0.to_be_bytes();
@@ -102,7 +107,7 @@ impl Table {
 
 use Family::{EpochMarkers, Index, Log, Meta, Raft};
 
-/// In the order of docs/internals/storage.md.
+/// All tables, in the order in which docs/internals/storage.md lists them.
 pub const TABLES: &[Table] = &[
     slot_table(Meta, table::APPLIED, "applied", "", "AppliedIndex", reencode_row::<AppliedIndex>),
     slot_table(Meta, table::DEVICE, "devices", "text16(uid) u8 flag", "Device", reencode_row::<Device>),
@@ -202,7 +207,7 @@ pub const TABLES: &[Table] = &[
         table::COMMAND_CURSOR,
         "command cursors",
         "text16(uid) channel",
-        "CommandCursor; `channel` is the base channel of the commands",
+        "CommandCursor; `channel` is the base channel, not its command channel",
         reencode_row::<CommandCursor>,
     ),
     slot_table(
@@ -226,7 +231,7 @@ pub const TABLES: &[Table] = &[
         table::HOOK_TASK,
         "hook tasks",
         "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part",
-        "HookTask; a feed is u16 receiver u8 kind",
+        "HookTask; `feed` is `u16 receiver u8 kind`",
         reencode_row::<HookTask>,
     ),
     slot_table(
@@ -258,7 +263,7 @@ pub const TABLES: &[Table] = &[
         table::CLUSTER,
         "cluster state",
         "",
-        "ClusterState, in the cluster's slot",
+        "ClusterState, in the cluster slot",
         reencode_row::<ClusterState>,
     ),
     Table::whole_family(Log, "messages", "u64 channel_no u64 seq", "Record", reencode_message),
@@ -290,7 +295,7 @@ pub const TABLES: &[Table] = &[
         table::SENDER,
         "senders",
         "u64 channel_no uid",
-        "Counter: the sender's last own seq, as of the head row",
+        "Counter: the seq of the sender's last message when the head row was written",
         reencode_row::<Counter>,
     ),
     slot_table(
@@ -330,7 +335,7 @@ pub const TABLES: &[Table] = &[
         reencode_snapshot_row,
     ),
     slot_table(Raft, table::HEAD, "channels", "channel", "ChannelHead", reencode_row::<ChannelHead>),
-    slot_table(Raft, table::DIRTY, "dirty channels", "channel", "empty: the channel is *dirty*", reencode_empty),
+    slot_table(Raft, table::DIRTY, "dirty channels", "channel", "empty: the channel is *dirty*, so its head row may be behind its log", reencode_empty),
     slot_table(
         Raft,
         table::OBSOLETE_LOG,

@@ -1,4 +1,7 @@
-//! Commands of retention (semantics 6.9). They say what is deleted; the rows of logs go later, at each replica (`channel/prune.rs`).
+//! Slot commands for retention and erasure (semantics 6.9).
+//!
+//! A command only records which messages are deleted. Each replica removes the log rows later
+//! (`core/src/channel/prune.rs`).
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::hooks::{get_vec, put_vec};
@@ -12,15 +15,35 @@ use wukong_base::ids::{ChannelKey, SlotId, channel};
 use wukong_base::limits;
 use wukong_proto::{ReasonCode, Text};
 
-/// See the module.
+/// A slot command that sets a retention rule, deletes messages or erases a user's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetentionCommand {
-    /// 80: the rule of a channel. With an empty id: of its type, or with type 0 of all. `None` removes it.
-    SetRule { scope: ChannelKey, rule: Option<RetentionRule> },
-    /// 81: committed messages are deleted, and with them the events of these client_msg_nos.
-    Delete { generation: u64, deletions: Deletions, client_msg_nos: Vec<Text> },
-    /// 82: a user's devices go, what they were handed out, and their rows of these channels.
-    EraseUser { uid: Text, flags: Vec<u8>, channels: Vec<ChannelKey> },
+    /// Sets or removes a retention rule (type 80).
+    SetRule {
+        /// The channel that the rule applies to. An empty id means all channels of the type, or all channels if the
+        /// type is 0.
+        scope: ChannelKey,
+        /// The new rule, or `None` to remove the rule.
+        rule: Option<RetentionRule>,
+    },
+    /// Marks committed messages as deleted and deletes their events (type 81).
+    Delete {
+        /// The expected generation of the channel.
+        generation: u64,
+        /// The deletions to merge into the stored row.
+        deletions: Deletions,
+        /// The messages whose events are deleted.
+        client_msg_nos: Vec<Text>,
+    },
+    /// Deletes a user's devices, unacked commands, membership rows and command cursors (type 82).
+    EraseUser {
+        /// The user to erase.
+        uid: Text,
+        /// The device flags of the devices to delete.
+        flags: Vec<u8>,
+        /// The channels whose membership rows and command cursors are deleted.
+        channels: Vec<ChannelKey>,
+    },
 }
 
 impl RetentionCommand {
@@ -113,7 +136,8 @@ impl RetentionCommand {
                     (merged.seqs, merged.non_expiring_to) =
                         (old.seqs.union(&deletions.seqs), old.non_expiring_to.max(deletions.non_expiring_to));
                 }
-                // What goes from the beginning does not count, so that there is always a way back below the limit.
+                // The run that starts at seq 1 does not count toward the limit. Deleting the oldest messages is
+                // therefore always possible, and reduces the number of runs.
                 if merged.seqs.runs().len() - usize::from(merged.seqs.floor() > 0) > limits::DELETED_RANGES_MAX {
                     return unchanged(Outcome::Refused(ReasonCode::RATE_LIMIT));
                 }

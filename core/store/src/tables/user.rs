@@ -1,5 +1,5 @@
-//! Commands on the rows of a user, in their slot: membership rows and their cursors, commands taken, devices (semantics 6.2, 6.3, 6.5,
-//! 3.3).
+//! Slot commands that change the rows in a user's slot: memberships and read positions (semantics 6.2, 6.3), command
+//! cursors (semantics 6.5) and devices (semantics 3.3).
 
 use super::command::{ApplyResult, ReadRows};
 use crate::keys;
@@ -13,27 +13,71 @@ use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
-/// A change of rows that belong to users.
+/// A slot command that changes rows that belong to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
-    /// 2: these devices have no token any more, as far as there are such devices.
-    ClearTokens { uid: Text, flags: Vec<u8> },
-    /// 20: what a change of a channel's lists owes to these users, who all belong to this slot.
+    /// Clears the tokens of a user's devices (type 2).
+    ClearTokens {
+        /// The user who owns the devices.
+        uid: Text,
+        /// The device flags of the devices. Devices that do not exist are skipped.
+        flags: Vec<u8>,
+    },
+    /// Updates membership rows after a channel's list changed (type 20).
     UpdateMemberships {
+        /// The channel whose list changed.
         channel: ChannelKey,
+        /// The log index of the list command in the channel's slot. Rows with the same or a higher version are skipped.
         version: u64,
+        /// The update to apply to each row.
         membership_change: MembershipChange,
+        /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
+        /// The affected users. All of them belong to this slot.
         uids: Vec<Text>,
     },
-    /// 44: how far a channel is read. `back`: it may move back.
-    SetReadSeq { uid: Text, channel: ChannelKey, to: u64, allow_rewind: bool, now_ms: u64 },
-    /// 41: nothing up to here is shown any more, if there is a row.
-    Hide { uid: Text, channel: ChannelKey, to: u64, now_ms: u64 },
-    /// 65: commands taken; never less than before. `handed`: what was handed out is thereby dealt with.
-    AckCommands { uid: Text, up_to: Vec<(ChannelKey, u64)>, clear_unacked: bool },
-    /// 67: commands handed out, in the place of those handed out before.
-    SetUnackedCommands { uid: Text, unacked: UnackedCommands },
+    /// Sets a user's read position in a channel (type 44). Creates the membership row if it does not exist, and does
+    /// nothing if the membership has ended.
+    SetReadSeq {
+        /// The user who read the messages.
+        uid: Text,
+        /// The channel of the conversation.
+        channel: ChannelKey,
+        /// The seq of the last read message.
+        to: u64,
+        /// Whether the position may decrease, which marks messages as unread again.
+        allow_rewind: bool,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Hides messages from a user's conversation by raising [`Membership::deleted_to`] (type 41). Does nothing unless
+    /// the user has a live membership row.
+    Hide {
+        /// The user who deletes the conversation.
+        uid: Text,
+        /// The channel of the conversation.
+        channel: ChannelKey,
+        /// The seq of the last message to hide.
+        to: u64,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Advances a user's command cursors (type 65). A cursor never moves back.
+    AckCommands {
+        /// The user who acknowledges the command messages.
+        uid: Text,
+        /// The highest acknowledged seq for each channel.
+        up_to: Vec<(ChannelKey, u64)>,
+        /// Whether to also delete the user's [`UnackedCommands`] row.
+        clear_unacked: bool,
+    },
+    /// Records the command messages that a sync returned, replacing those of the previous sync (type 67).
+    SetUnackedCommands {
+        /// The user who synced.
+        uid: Text,
+        /// The new row. If it lists no channels, the row is deleted.
+        unacked: UnackedCommands,
+    },
 }
 
 impl UserCommand {
@@ -86,7 +130,7 @@ impl UserCommand {
         }
     }
 
-    /// `None`: of no kind that is known here.
+    /// Decodes a command body. Returns `Ok(None)` if `kind` is not the type of a user command.
     pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
             2 => Self::ClearTokens { uid: r.text()?, flags: r.bytes16()? },
@@ -156,7 +200,7 @@ impl UserCommand {
                     let is_joining = membership_change.live && old.as_ref().is_none_or(|m| !m.live);
                     let Some(m) = reduce_membership(old, *version, *membership_change, *now_ms) else { continue };
                     written.push((keys::membership(slot, uid, channel), Some(m.to_bytes())));
-                    // Who comes back still has to take what waited for them.
+                    // A rejoining user keeps the existing cursor, and so still receives the pending command messages.
                     if is_joining && row(2 * i + 1).is_none() {
                         let cursor = CommandCursor { acked_seq: membership_change.last_command_seq };
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
@@ -168,7 +212,7 @@ impl UserCommand {
                 let key = keys::membership(slot, uid, channel);
                 let m = membership()?.unwrap_or(Membership { live: true, join_seq: 1, ..Membership::default() });
                 if !m.live {
-                    // They are not in it any more: reading does not bring them back.
+                    // The membership has ended. Marking messages as read must not restore it.
                     return Ok(ApplyResult::done(Vec::new()));
                 }
                 let floor = m.join_seq.saturating_sub(1).max(m.deleted_to);
@@ -188,7 +232,8 @@ impl UserCommand {
                 let mut written: Vec<_> =
                     clear_unacked.then(|| (keys::unacked_commands(slot, uid), None)).into_iter().collect();
                 for (i, (channel, seq)) in up_to.iter().enumerate() {
-                    // A new row is written even if it says that none was taken: it names the channel.
+                    // Create a missing cursor even for seq 0, because the row also records that the user has this
+                    // channel.
                     let acked_seq = row(i).map(CommandCursor::decode).transpose()?.map(|c| c.acked_seq);
                     if acked_seq.is_none_or(|acked_seq| *seq > acked_seq) {
                         let cursor = CommandCursor { acked_seq: *seq };
@@ -201,7 +246,8 @@ impl UserCommand {
     }
 }
 
-/// The reducer of semantics 6.2.7; `None` = nothing changes.
+/// Returns the membership row after applying a change, or `None` if the row has the same or a newer version (semantics
+/// 6.2.7).
 pub(super) fn reduce_membership(
     old: Option<Membership>,
     version: u64,
@@ -210,15 +256,15 @@ pub(super) fn reduce_membership(
 ) -> Option<Membership> {
     match old {
         Some(m) if version <= m.version => None,
-        // A newer version of a live row keeps the personal cursors.
+        // A live row that stays live keeps the user's cursors.
         Some(m) if m.live && membership_change.live => {
             let read_seq =
                 if membership_change.newly_added { m.read_seq.max(membership_change.last_seq) } else { m.read_seq };
             Some(Membership { read_seq, version, updated_ms: now_ms, ..m })
         }
         Some(m) if !membership_change.live => Some(Membership { live: false, version, updated_ms: now_ms, ..m }),
-        // Who comes back sees what a new one sees: all that is there. Without a row there is still one that says that it ended: an older
-        // change may be on its way.
+        // A rejoining user gets the same row as a new member and can see the whole history. If a membership ends that
+        // has no row, write an ended row anyway, because an older change may still be in flight.
         _ => Some(Membership {
             live: membership_change.live,
             join_seq: 1,
@@ -247,29 +293,29 @@ mod tests {
     #[test]
     fn membership_row_follows_newest_version() {
         let ended = MembershipChange::default();
-        let m = reduce_membership(None, 5, live(7), 1).expect("new");
+        let m = reduce_membership(None, 5, live(7), 1).expect("a new row should be created");
         assert_eq!((m.live, m.join_seq, m.read_seq), (true, 1, 7));
         assert_eq!(reduce_membership(Some(m.clone()), 5, live(9), 2), None);
-        let again = reduce_membership(Some(m.clone()), 6, live(9), 2).expect("newer");
-        assert_eq!(again.read_seq, 7, "added once more: nothing is marked read");
+        let again = reduce_membership(Some(m.clone()), 6, live(9), 2).expect("a newer version should apply");
+        assert_eq!(again.read_seq, 7, "adding an existing member must not mark messages as read");
         let readded =
-            reduce_membership(Some(m.clone()), 6, MembershipChange { newly_added: true, ..live(9) }, 2).expect("newer");
-        assert_eq!(readded.read_seq, 9, "they were on no list meanwhile");
-        let removed = reduce_membership(Some(m), 8, ended, 3).expect("ended");
+            reduce_membership(Some(m.clone()), 6, MembershipChange { newly_added: true, ..live(9) }, 2).expect("a newer version should apply");
+        assert_eq!(readded.read_seq, 9, "a newly added member starts at the channel's last seq");
+        let removed = reduce_membership(Some(m), 8, ended, 3).expect("the membership should end");
         assert!(!removed.live);
-        assert_eq!(reduce_membership(Some(removed.clone()), 7, live(9), 4), None, "an older change that comes late");
-        let rejoined = reduce_membership(Some(removed), 9, live(20), 5).expect("back");
+        assert_eq!(reduce_membership(Some(removed.clone()), 7, live(9), 4), None, "a delayed older change must be ignored");
+        let rejoined = reduce_membership(Some(removed), 9, live(20), 5).expect("the user should rejoin");
         assert_eq!((rejoined.live, rejoined.join_seq, rejoined.read_seq), (true, 1, 20));
-        assert!(!reduce_membership(None, 4, ended, 1).expect("a tombstone").live);
+        assert!(!reduce_membership(None, 4, ended, 1).expect("an ended row should be created").live);
         let fresh = MembershipChange { unread: true, ..live(7) };
-        assert_eq!(reduce_membership(None, 4, fresh, 1).expect("new").read_seq, 0);
+        assert_eq!(reduce_membership(None, 4, fresh, 1).expect("a new row should be created").read_seq, 0);
         let denied = Membership { live: false, read_seq: 5, deleted_to: 6, version: 3, ..Membership::default() };
-        let allowed = reduce_membership(Some(denied), 4, fresh, 1).expect("back");
+        let allowed = reduce_membership(Some(denied), 4, fresh, 1).expect("the user should rejoin");
         assert_eq!((allowed.live, allowed.read_seq, allowed.deleted_to), (true, 0, 0));
     }
 
     fn apply(command: &UserCommand, rows: &[Option<Bytes>]) -> Vec<Option<Bytes>> {
-        command.apply(SLOT, rows).expect("whole rows").written.into_iter().map(|(_, row)| row).collect()
+        command.apply(SLOT, rows).expect("the rows should be valid").written.into_iter().map(|(_, row)| row).collect()
     }
 
     #[test]
@@ -277,13 +323,13 @@ mod tests {
         let row = |read_seq| Some(Membership { live: true, join_seq: 4, read_seq, ..Membership::default() }.to_bytes());
         let read = |to, allow_rewind, old: Option<Bytes>| {
             let command = UserCommand::SetReadSeq { uid: "u".into(), channel: channel(), to, allow_rewind, now_ms: 1 };
-            let written = apply(&command, &[old]).pop().flatten().expect("a row");
-            Membership::decode(&written).expect("whole").read_seq
+            let written = apply(&command, &[old]).pop().flatten().expect("the row should be written");
+            Membership::decode(&written).expect("the row should decode").read_seq
         };
         assert_eq!(read(9, false, row(5)), 9);
         assert_eq!(read(3, false, row(5)), 5);
         assert_eq!(read(4, true, row(9)), 4);
-        assert_eq!(read(0, true, row(9)), 3, "not below what can be seen");
+        assert_eq!(read(0, true, row(9)), 3, "the read seq must not drop below `join_seq - 1`");
         assert_eq!(read(6, false, None), 6);
         let left = Membership { live: false, version: 7, ..Membership::default() }.to_bytes();
         let command =
@@ -301,14 +347,14 @@ mod tests {
                 UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms: 1, uids };
             let written =
                 apply(&command, &[Some(left), cursor.map(|acked_seq| CommandCursor { acked_seq }.to_bytes())]);
-            written.get(1).cloned().flatten().map(|r| CommandCursor::decode(&r).expect("whole").acked_seq)
+            written.get(1).cloned().flatten().map(|r| CommandCursor::decode(&r).expect("the cursor should decode").acked_seq)
         };
         assert_eq!(
             cursor_after_join(None),
             Some(membership_change.last_command_seq),
-            "older ones are not for a new one"
+            "a new member must not receive earlier command messages"
         );
-        assert_eq!(cursor_after_join(Some(1)), None, "their cursor stays");
+        assert_eq!(cursor_after_join(Some(1)), None, "a rejoining member must keep the existing cursor");
     }
 
     #[test]

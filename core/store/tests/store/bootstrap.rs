@@ -1,4 +1,7 @@
-//! Founding, raced: cards are lost, doubled and late, processes crash around their writes, disks are wiped, and there are nodes too many.
+//! Randomized tests of the cluster bootstrap protocol.
+//!
+//! The runs lose, duplicate and delay messages, crash processes before and after their disk writes, wipe disks, and
+//! start more nodes than the cluster needs.
 
 use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::limits;
@@ -20,14 +23,15 @@ fn node_info(node: u16, store: u128, plan: BootstrapPlan) -> NodeInfo {
 }
 
 fn boot(disk: &NodeInfo) -> Bootstrap {
-    Bootstrap::new(disk.clone(), disk.member.store.0).expect("its plan has not changed")
+    Bootstrap::new(disk.clone(), disk.member.store.0).expect("the plan should match the stored bootstrap state")
 }
 
 struct World {
-    /// What a process begins with, and the process.
+    /// For each node, the state on its disk and its running state machine.
     nodes: Vec<(NodeInfo, Bootstrap)>,
-    /// Every card that was ever shown may arrive anywhere, at any time.
+    /// Every `NodeInfo` sent so far. Any of them may be delivered to any node at any time.
     sent: Vec<NodeInfo>,
+    /// Every distinct cluster identity that any node has stored.
     identities: Vec<ClusterIdentity>,
     now: Instant,
     rng: RngStream,
@@ -69,7 +73,8 @@ impl World {
         Ok(())
     }
 
-    /// Gives how often a node was refused; it is started again, as a service manager would.
+    /// Runs `steps` random steps and returns the number of join errors. A node that gets a join error is restarted, as
+    /// a service manager would do.
     fn run_with_faults(&mut self, steps: usize, wipes: bool) -> usize {
         let mut refused = 0;
         for _ in 0..steps {
@@ -136,7 +141,7 @@ fn no_store_belongs_to_two_cluster_identities() {
         assert!(!world.has_bootstrapped_twice(), "seed {seed}: {:?}", world.identities);
         bootstrapped += u64::from(!world.identities.is_empty());
     }
-    assert!(bootstrapped > SEEDS / 4, "only {bootstrapped} worlds came as far as a charter");
+    assert!(bootstrapped > SEEDS / 4, "only {bootstrapped} runs completed the bootstrap");
 }
 
 #[cfg(feature = "mutants")]
@@ -174,7 +179,7 @@ fn incompatible_node_gets_specific_join_error() {
     assert_eq!(
         join_error(node_info(2, 9, BootstrapPlan::Join), bootstrap_node.info()),
         None,
-        "the first node 2 has gone"
+        "node id 2 must be available again after the first node 2 timed out"
     );
 
     let promised = NodeInfo { state: BootstrapState::Promised(StoreId(1)), ..node_info(2, 2, BootstrapPlan::Join) };

@@ -1,4 +1,4 @@
-//! The page about storage lists the tables that there are.
+//! Checks that the table registry has unique key prefixes and that docs/internals/storage.md lists all of its tables.
 
 use std::fs;
 use std::path::Path;
@@ -18,8 +18,8 @@ fn line(table: &Table) -> String {
 fn storage_doc_lists_every_table() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/storage.md");
     let document = fs::read_to_string(&path).unwrap();
-    let (before, rest) = document.split_once(BEGIN).expect("the page says where the tables begin");
-    let (actual, after) = rest.split_once(END).expect("the page says where the tables end");
+    let (before, rest) = document.split_once(BEGIN).expect("storage.md should contain the BEGIN marker");
+    let (actual, after) = rest.split_once(END).expect("storage.md should contain the END marker");
     let rows: String = TABLES.iter().map(line).collect();
     let expected = format!("\n| family | key | value |\n|---|---|---|\n{rows}\n");
     if actual == expected {
@@ -27,7 +27,7 @@ fn storage_doc_lists_every_table() {
     }
     assert!(
         std::env::var_os("UPDATE").is_some(),
-        "docs/internals/storage.md is behind: UPDATE=1 cargo test -p wukong-store --test store tables::"
+        "docs/internals/storage.md is out of date. Run: UPDATE=1 cargo test -p wukong-store --test store tables::"
     );
     fs::write(path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
 }

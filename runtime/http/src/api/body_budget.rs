@@ -1,5 +1,7 @@
-//! The bodies of requests while they arrive. Memory is charged for what is there, never for what was announced, and whoever lets the
-//! server wait keeps nobody else waiting for long.
+//! Reads request bodies within a shared memory budget.
+//!
+//! A body is charged for the bytes received so far, not for its `Content-Length`. When the budget is exhausted, the
+//! slowest body is evicted, so that slow clients cannot block other requests for long.
 
 use super::response::HttpError;
 use axum::body::Body;
@@ -14,20 +16,21 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Bytes of each body that are not charged: who sends a little never waits for those who send much.
+/// The number of bytes at the start of each body that are not charged, so that small requests never wait for large
+/// ones.
 const UNCHARGED_BYTES: usize = 64 * 1024;
-/// How often a body that waits for memory looks who is slow.
+/// How often a body that is waiting for memory checks for a slow body to evict.
 const EVICTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 struct Limits {
-    /// Bytes of one body: beyond it 413.
+    /// The maximum size of one body. Larger bodies are rejected with 413.
     body_bytes_max: usize,
-    /// Bytes of all bodies together, beyond the free ones.
+    /// The maximum number of charged bytes across all bodies. See `UNCHARGED_BYTES`.
     total_bytes_max: usize,
-    /// A body must be there within this.
+    /// The maximum time to receive a body. Slower bodies are rejected with 408.
     read_timeout: Duration,
-    /// When memory is short, a body that took longer than this to arrive makes room.
+    /// The transfer time after which an incomplete body may be evicted to free memory.
     evict_after: Duration,
 }
 
@@ -38,43 +41,47 @@ const LIMITS: Limits = Limits {
     evict_after: Duration::from_secs(2),
 };
 
-/// All bodies that are in memory.
+/// The memory budget shared by all request bodies.
 pub struct BodyBudget {
     limits: Limits,
     state: Mutex<State>,
+    /// Notified when memory is released or a body leaves `pending_bodies`.
     freed: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// Bytes that are charged.
+    /// The total number of charged bytes.
     used_bytes: usize,
-    /// Bodies that are charged for and not complete yet, in the order in which they began.
+    /// Incomplete bodies that need memory from the budget, by id. Ids increase, so the first entry is the oldest.
     pending_bodies: BTreeMap<u64, PendingBody>,
     last_id: u64,
 }
 
+/// A body that has exceeded `UNCHARGED_BYTES` and is still being received.
 struct PendingBody {
     started_at: Instant,
-    /// How long it has waited for memory, which is not its client's fault, and since when it does now.
+    /// The total time of all finished waits for memory.
     wait_time: Duration,
+    /// The start of the current wait for memory, or `None` if the body is not waiting.
     waiting_since: Option<Instant>,
     evict_signal: Arc<Notify>,
     evicted: bool,
 }
 
 impl PendingBody {
+    /// Returns the time spent receiving the body. Waiting for memory is excluded, because the client did not cause it.
     fn transfer_time(&self, now: Instant) -> Duration {
         self.waiting_since.unwrap_or(now).duration_since(self.started_at).saturating_sub(self.wait_time)
     }
 }
 
-/// What came of asking for memory.
+/// The result of a request for memory.
 enum ChargeResult {
     Granted,
-    /// Ask again when some is free, or after a while.
+    /// There is not enough memory. Retry when memory is released, or after `EVICTION_CHECK_INTERVAL`.
     Wait,
-    /// It came slowest.
+    /// The requesting body was evicted because it was the slowest.
     Evicted,
 }
 
@@ -93,10 +100,13 @@ impl BodyBudget {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads a whole body. Its memory is given back with [`Held`]. `declared`: the length that its client announced.
+    /// Reads a complete body. The memory stays charged until the returned [`BodyReservation`] is dropped.
+    ///
+    /// `content_length` is the value of the request's `Content-Length` header, if any.
     ///
     /// # Errors
-    /// It is too long, too slow, or breaks off.
+    /// Returns 413 if the body is too large, 408 if it arrives too slowly, 503 if it is evicted, and 400 if reading
+    /// fails.
     pub async fn read(
         &self,
         body: Body,
@@ -107,7 +117,7 @@ impl BodyBudget {
         }
         match timeout(self.limits.read_timeout, self.collect(body, content_length)).await {
             Ok(result) => result,
-            Err(_) => Err(HttpError::with_code(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 30 s")),
+            Err(_) => Err(HttpError::with_code(StatusCode::REQUEST_TIMEOUT, "the request body was not received within 30 s")),
         }
     }
 
@@ -125,8 +135,8 @@ impl BodyBudget {
                 frame = next_frame(&mut body) => frame,
             };
             let Some(frame) = frame else { break };
-            let frame = frame.map_err(|_| HttpError::new("the body could not be read to its end"))?;
-            // Trailers say nothing to us.
+            let frame = frame.map_err(|_| HttpError::new("failed to read the complete request body"))?;
+            // Trailers are ignored.
             let Ok(data) = frame.into_data() else { continue };
             let length = bytes.len() + data.len();
             if length > self.limits.body_bytes_max {
@@ -143,7 +153,11 @@ impl BodyBudget {
         Ok((bytes.into(), reservation))
     }
 
-    /// The body that began first may use all memory, the others leave enough for the longest body: so one of them always gets on.
+    /// Tries to charge `bytes` more bytes to the body `id`. If the budget is exhausted, evicts the slowest body,
+    /// provided that its transfer time has reached `evict_after`.
+    ///
+    /// The oldest body may use the whole budget, and the others must leave enough for one body of the maximum size.
+    /// This prevents deadlock, because one body can always make progress.
     fn charge(&self, id: u64, bytes: usize) -> ChargeResult {
         let (mut state, now) = (self.state(), Instant::now());
         let State { used_bytes, pending_bodies, .. } = &mut *state;
@@ -164,7 +178,7 @@ impl BodyBudget {
         entry.waiting_since.get_or_insert(now);
         let slowest = pending_bodies.iter_mut().max_by_key(|(_, body)| body.transfer_time(now));
         match slowest {
-            // One at a time: what it gives back may be enough.
+            // Evict one body at a time, because the memory that it releases may be enough.
             Some((slowest_id, body)) if body.transfer_time(now) >= self.limits.evict_after && !body.evicted => {
                 body.evicted = true;
                 body.evict_signal.notify_one();
@@ -179,16 +193,17 @@ async fn next_frame(body: &mut Body) -> Option<Result<Frame<Bytes>, axum::Error>
     poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
 }
 
-/// The memory of one body.
+/// The memory charged for one body. Dropping the reservation releases the memory.
 pub struct BodyReservation<'a> {
     budget: &'a BodyBudget,
     charged_bytes: usize,
-    /// Among those that arrive, once it is charged for.
+    /// The body's id in `pending_bodies` and its eviction signal. `None` before the first charge and after the body is
+    /// complete.
     registration: Option<(u64, Arc<Notify>)>,
 }
 
 impl BodyReservation<'_> {
-    /// Waits until there is memory for a body of so many bytes.
+    /// Waits until the reservation covers a body of `length` bytes. Fails if the body is evicted.
     async fn grow(&mut self, length: usize) -> Result<(), HttpError> {
         let extra_bytes = length.saturating_sub(UNCHARGED_BYTES + self.charged_bytes);
         if extra_bytes == 0 {
@@ -211,7 +226,7 @@ impl BodyReservation<'_> {
         });
         loop {
             let mut freed = pin!(self.budget.freed.notified());
-            // Whatever is given back from here on wakes it.
+            // Register for the notification before charging, so that no wakeup is lost.
             freed.as_mut().enable();
             match self.budget.charge(*id, extra_bytes) {
                 ChargeResult::Granted => {
@@ -235,7 +250,7 @@ impl BodyReservation<'_> {
         }
     }
 
-    /// It has arrived, and nobody can take its memory any more.
+    /// Removes the body from `pending_bodies`, so that it can no longer be evicted.
     fn mark_complete(&mut self) {
         if let Some((id, _)) = self.registration.take() {
             self.budget.state().pending_bodies.remove(&id);
@@ -255,11 +270,11 @@ impl Drop for BodyReservation<'_> {
 }
 
 fn too_large_error() -> HttpError {
-    HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, "the body is longer than 32 MiB")
+    HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds the limit of 32 MiB")
 }
 
 fn evicted_error() -> HttpError {
-    let reason = "the server has no memory for more bodies, and this one came slowest: send it again, in smaller parts if you can";
+    let reason = "out of memory for request bodies; this upload was the slowest. Retry, with a smaller body if possible";
     HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
@@ -275,11 +290,11 @@ mod tests {
         body_bytes_max: 1_024 * KIB,
         total_bytes_max: 4_096 * KIB,
         read_timeout: Duration::from_secs(20),
-        // Never reached by waiting: a test makes a body slow by moving its start back.
+        // The tests never wait this long. They make a body slow by moving its start time back.
         evict_after: Duration::from_secs(3_600),
     };
 
-    /// A body of which parts come when the test sends them; it ends with the sender.
+    /// Returns a sender and a body. Each number sent adds a chunk of that length. Dropping the sender ends the body.
     fn streamed_body() -> (mpsc::UnboundedSender<usize>, Body) {
         let (sender, mut receiver) = mpsc::unbounded_channel::<usize>();
         let chunks = futures_util::stream::poll_fn(move |cx| {
@@ -305,7 +320,8 @@ mod tests {
         budget.state().used_bytes
     }
 
-    /// Repeatedly ages the bodies up to number `last` past the timeout, except while they wait for memory.
+    /// Repeatedly moves the start time of the bodies up to `last_id` back by `evict_after`. Skips bodies that are
+    /// waiting for memory.
     async fn age_bodies(budget: &BodyBudget, last_id: u64) -> Infallible {
         loop {
             for (_, body) in
@@ -327,7 +343,7 @@ mod tests {
             drop(reservation);
             assert_eq!(used_bytes(&budget), 0);
             for (length, content_length) in [(1_025 * KIB, None), (0, Some(1_025 * KIB))] {
-                let error = budget.read(complete_body(length), content_length).await.err().expect("too long");
+                let error = budget.read(complete_body(length), content_length).await.err().expect("an oversized body should be rejected");
                 assert_eq!((error.code, used_bytes(&budget)), (StatusCode::PAYLOAD_TOO_LARGE, 0));
             }
         });
@@ -337,7 +353,7 @@ mod tests {
     fn slow_bodies_are_evicted_and_small_bodies_never_wait() {
         block_on(async {
             let budget = BodyBudget::new(TEST_LIMITS);
-            // Announced to the full, nothing sent: costs nothing.
+            // A body that declares the maximum length but sends nothing is not charged.
             let (_idle_sender, idle_body) = streamed_body();
             let mut idle_read = pin!(budget.read(idle_body, Some(1_024 * KIB)));
             let senders: Vec<_> = (0..8).map(|_| streamed_body()).collect();
@@ -356,7 +372,7 @@ mod tests {
                 assert_eq!(
                     budget.state().pending_bodies.values().filter(|body| body.evicted).count(),
                     0,
-                    "without a victim"
+                    "a small body should not cause an eviction"
                 );
                 let last_slow_id = budget.state().last_id;
                 let large = tokio::select! {
@@ -370,7 +386,7 @@ mod tests {
             };
             let (slow_results, ()) = tokio::select! {
                 results = async { tokio::join!(slow_reads, fast_client) } => results,
-                _ = &mut idle_read => panic!("it never ends"),
+                _ = &mut idle_read => panic!("the idle body should stay pending"),
             };
             let evicted_count = slow_results.iter().filter(|result| result.is_err()).count();
             assert!((1..8).contains(&evicted_count), "{evicted_count}");

@@ -1,8 +1,8 @@
-//! Who is connected to the HTTP API. There is always a place for one more: when all are taken, the connection that has been idle for
-//! longest makes room.
+//! Limits the number of HTTP connections. At the limit, an idle connection is evicted to admit the new one, normally
+//! the one that has been idle the longest.
 //!
-//! A connection is idle since its last whole request was answered, however many bytes it has sent since. One whose request is being
-//! answered is never closed for another.
+//! Idle time counts from the last response, or from the accept if there was none. A partial request does not reset it.
+//! A connection is never evicted while its request is being handled.
 
 use slab::Slab;
 use std::net::IpAddr;
@@ -10,10 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
 
-/// Open connections when nobody says how many.
+/// The default maximum number of open HTTP connections.
 pub const CONNECTIONS_MAX: usize = 1_024;
 
-/// Who is judged as one: an address, or a /64 of IPv6, which is what a host has.
+/// The key by which connections are grouped for eviction: an IPv4 address, or an IPv6 /64 prefix, since one host
+/// usually has a whole /64.
 type Network = u128;
 
 fn network(peer: IpAddr) -> Network {
@@ -23,26 +24,28 @@ fn network(peer: IpAddr) -> Network {
     }
 }
 
-/// The places of a server.
+/// Tracks the open connections of one HTTP server and enforces the connection limit.
 pub struct ConnLimiter {
     capacity: usize,
     conns: Mutex<Slab<ConnEntry>>,
-    /// A place was left, or a request was answered.
+    /// Notified when a connection closes, finishes a request or declines an eviction.
     changed: Notify,
 }
 
 struct ConnEntry {
     network: Network,
     idle_since: Instant,
+    /// Whether a complete request is being handled.
     busy: bool,
-    /// It has shown the manager token, so it is the back end.
+    /// Whether the connection has presented the manager token, which identifies it as a backend.
     authenticated: bool,
+    /// Whether the connection has been selected for eviction.
     evicted: bool,
     evict_signal: Arc<Notify>,
 }
 
 impl ConnLimiter {
-    /// Room for so many connections.
+    /// Creates a limiter for `capacity` connections (at least 1).
     #[must_use]
     pub fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self { capacity: capacity.max(1), conns: Mutex::default(), changed: Notify::new() })
@@ -52,17 +55,19 @@ impl ConnLimiter {
         self.conns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Finds a place for a new connection. Waits only while every single connection is being answered.
+    /// Acquires a permit for a new connection, evicting an idle connection if necessary. If all connections are busy,
+    /// waits until one becomes idle.
     pub async fn acquire(self: &Arc<Self>, peer: IpAddr) -> ConnPermit {
         loop {
             if let Some(permit) = self.try_acquire(peer) {
                 return permit;
             }
-            // Only the accept loop waits here, so none of its wake-ups is lost.
+            // The accept loop is the only waiter, so `notify_one` cannot lose a wakeup.
             self.changed.notified().await;
         }
     }
 
+    /// Returns a permit if one is free. Otherwise starts an eviction, unless one is in progress, and returns `None`.
     fn try_acquire(self: &Arc<Self>, peer: IpAddr) -> Option<ConnPermit> {
         let (mut conns, network) = (self.conns(), network(peer));
         if conns.len() < self.capacity {
@@ -88,8 +93,15 @@ impl ConnLimiter {
         None
     }
 
-    /// Who makes room. Known connections do so only when they left less than a quarter of all places to others. Among those who may have
-    /// to go, a network that has more than half of the places gives one of its own.
+    /// Selects the idle connection to evict, or returns `None` if all connections are busy.
+    ///
+    /// The candidates are the unauthenticated connections. If those are fewer than a quarter of the capacity, the
+    /// candidates are the authenticated connections instead. The victim is the longest idle connection in the first of
+    /// these groups that has an idle one:
+    ///
+    /// 1. The candidates from a network that has more than half of the candidates.
+    /// 2. All candidates.
+    /// 3. All connections.
     fn pick_victim(&self, conns: &Slab<ConnEntry>) -> Option<usize> {
         let unauthenticated = conns.iter().filter(|(_, conn)| !conn.authenticated).count();
         let evict_authenticated = unauthenticated < self.capacity.div_ceil(4);
@@ -106,7 +118,7 @@ impl ConnLimiter {
         from_majority.or_else(from_candidates).or_else(from_all).map(|(key, _)| key)
     }
 
-    /// Returns when nobody is there any more.
+    /// Waits until all connections are closed.
     pub async fn wait_until_empty(&self) {
         while !self.conns().is_empty() {
             self.changed.notified().await;
@@ -114,7 +126,7 @@ impl ConnLimiter {
     }
 }
 
-/// What more than half of a list is, if anything (Boyer and Moore).
+/// Returns the network that makes up more than half of `networks`, if any (Boyer-Moore majority vote).
 fn majority<I: Iterator<Item = Network>>(networks: impl Fn() -> I) -> Option<Network> {
     let (candidate, _) = networks().fold((None, 0_usize), |(candidate, margin), network| match margin {
         0 => (Some(network), 1),
@@ -125,9 +137,9 @@ fn majority<I: Iterator<Item = Network>>(networks: impl Fn() -> I) -> Option<Net
     candidate.filter(|_| 2 * votes > networks().count())
 }
 
-/// The place of one connection, which is free again when this is dropped.
+/// The permit of one open connection. Dropping it frees capacity for another connection.
 pub struct ConnPermit {
-    /// Where the connection comes from.
+    /// The client's IP address.
     pub peer: IpAddr,
     limiter: Arc<ConnLimiter>,
     key: usize,
@@ -139,17 +151,17 @@ impl ConnPermit {
         f(&mut self.limiter.conns()[self.key])
     }
 
-    /// The connection has shown the manager token.
+    /// Records that the connection has presented the manager token.
     pub fn mark_authenticated(&self) {
         self.with_entry(|conn| conn.authenticated = true);
     }
 
-    /// A whole request has arrived.
+    /// Marks the connection as busy. Called after a complete request, including its body, has been received.
     pub fn start_request(&self) {
         self.with_entry(|conn| conn.busy = true);
     }
 
-    /// Its answer is there.
+    /// Marks the connection as idle. Called when the response is ready.
     pub fn finish_request(&self) {
         let was_busy = self.with_entry(|conn| {
             let was_busy = std::mem::take(&mut conn.busy);
@@ -163,12 +175,14 @@ impl ConnPermit {
         }
     }
 
-    /// Somebody needs what its answer holds: it has to go, unless it has asked for something else meanwhile.
+    /// Asks the connection to close, to free the memory held by its response. The signal is ignored if the connection
+    /// is already handling another request.
     pub fn evict(&self) {
         self.evict_signal.notify_one();
     }
 
-    /// Returns when the connection must go. A request that came meanwhile is answered, and another connection asked.
+    /// Waits until the connection is evicted. If the connection is busy when the signal arrives, it stays open and the
+    /// limiter selects another victim.
     pub async fn wait_for_eviction(&self) {
         loop {
             self.evict_signal.notified().await;
@@ -198,19 +212,19 @@ mod tests {
     const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
     const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
-    /// A seat that has been idle for so many seconds.
+    /// Returns a permit whose connection has been idle for `idle_secs` seconds.
     fn idle_permit(limiter: &Arc<ConnLimiter>, peer: IpAddr, idle_secs: u64) -> ConnPermit {
-        let permit = limiter.try_acquire(peer).expect("a free place");
+        let permit = limiter.try_acquire(peer).expect("the limiter should have free capacity");
         permit.with_entry(|conn| conn.idle_since = Instant::now().checked_sub(Duration::from_secs(idle_secs)).unwrap());
         permit
     }
 
-    /// Which of the seats makes room for one more.
+    /// Returns the index of the permit that a new connection would evict, and cancels that eviction.
     fn next_victim(limiter: &Arc<ConnLimiter>, permits: &[ConnPermit]) -> Option<usize> {
-        assert!(limiter.try_acquire(B).is_none(), "all are taken");
+        assert!(limiter.try_acquire(B).is_none(), "the limiter should be full");
         let victim = permits.iter().position(|permit| permit.with_entry(|conn| std::mem::take(&mut conn.evicted)));
         for permit in permits {
-            // The connection would have heard it.
+            // Consume the eviction signal, as the connection task would.
             let _ = std::pin::pin!(permit.evict_signal.notified()).as_mut().enable();
         }
         victim
@@ -222,9 +236,9 @@ mod tests {
         let permits = [(A, 1), (B, 3), (A, 2), (B, 0)].map(|(peer, idle_secs)| idle_permit(&limiter, peer, idle_secs));
         assert_eq!(next_victim(&limiter, &permits), Some(1));
         permits[1].start_request();
-        assert_eq!(next_victim(&limiter, &permits), Some(2), "a request is not cut");
+        assert_eq!(next_victim(&limiter, &permits), Some(2), "a busy connection must not be evicted");
         permits[1].finish_request();
-        assert_eq!(next_victim(&limiter, &permits), Some(2), "it was busy just now");
+        assert_eq!(next_victim(&limiter, &permits), Some(2), "finishing a request should reset the idle time");
         permits.iter().for_each(ConnPermit::start_request);
         assert_eq!(next_victim(&limiter, &permits), None);
     }
@@ -234,9 +248,9 @@ mod tests {
         let limiter = ConnLimiter::new(5);
         let permits =
             [(B, 9), (A, 1), (A, 2), (A, 0), (B, 5)].map(|(peer, idle_secs)| idle_permit(&limiter, peer, idle_secs));
-        assert_eq!(next_victim(&limiter, &permits), Some(2), "the address that has most of the places");
+        assert_eq!(next_victim(&limiter, &permits), Some(2), "the victim should come from the majority network");
         [1, 2, 3].iter().for_each(|n| permits[*n].start_request());
-        assert_eq!(next_victim(&limiter, &permits), Some(0), "all that it has is busy");
+        assert_eq!(next_victim(&limiter, &permits), Some(0), "all connections of the majority network are busy");
         assert_eq!(majority(|| [1, 2, 1, 2].into_iter()), None);
         assert_eq!(majority(|| [2, 1, 3, 1, 1].into_iter()), Some(1));
         assert_eq!(majority(std::iter::empty), None);
@@ -247,9 +261,9 @@ mod tests {
         let limiter = ConnLimiter::new(8);
         let permits: Vec<ConnPermit> = (0..8).map(|n| idle_permit(&limiter, A, 20 - n)).collect();
         permits[..6].iter().for_each(ConnPermit::mark_authenticated);
-        assert_eq!(next_victim(&limiter, &permits), Some(6), "not the back end, which has been idle for longer");
+        assert_eq!(next_victim(&limiter, &permits), Some(6), "unauthenticated connections should be evicted first");
         permits[6].mark_authenticated();
-        assert_eq!(next_victim(&limiter, &permits), Some(0), "others need some places too");
+        assert_eq!(next_victim(&limiter, &permits), Some(0), "a quarter of the capacity is left to unauthenticated connections");
     }
 
     #[test]

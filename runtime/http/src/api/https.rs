@@ -1,4 +1,7 @@
-//! A port with HTTPS. Its own machine may still speak plain HTTP to it, as commands, probes and plugins do: that crosses no network.
+//! Detects whether a connection to an HTTPS port uses TLS.
+//!
+//! Clients on the same host, such as CLI commands, health probes and plugins, may use plain HTTP, because their traffic
+//! does not cross a network. Plain HTTP from other hosts is rejected.
 
 use super::response;
 use axum::Router;
@@ -12,7 +15,8 @@ use wukong_net::tls::{Credentials, MaybeTlsStream};
 /// The first byte of every TLS connection.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
-/// Waits for the first byte. Returns how the connection is to be read, and what answers it.
+/// Peeks at the first byte to detect TLS. Returns the wrapped stream and the router to serve it with. A remote client
+/// without TLS gets a router that rejects every request.
 pub(super) async fn detect_tls(
     stream: TcpStream,
     tls: Arc<Credentials>,
@@ -25,10 +29,13 @@ pub(super) async fn detect_tls(
     Ok((MaybeTlsStream::new(stream, peer, tls), router))
 }
 
-/// No redirection: a back end would follow it, and go on sending its token in clear first.
+/// Returns a router that rejects every request with 400.
+///
+/// It does not redirect to HTTPS, because a backend would follow the redirect and keep sending its token in plaintext
+/// first.
 fn https_required_router() -> Router {
     Router::new().fallback(|| async {
-        let body = json!({"msg": "this port wants TLS: begin the address with https://", "status": 400});
+        let body = json!({"msg": "this port requires TLS; use an https:// URL", "status": 400});
         let mut response = response::json(StatusCode::BAD_REQUEST, &body);
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         response

@@ -1,5 +1,8 @@
-//! Input as the reference takes it (http-api 2.2). JSON: member names in any case, `null` as the zero value, integers
-//! that fit their width, nothing else. Query parameters: the first value counts, what is no number is 0.
+//! Parses JSON bodies and query strings with the same rules as upstream WuKongIM (http-api 2.2).
+//!
+//! In JSON, field names are case-insensitive, and a missing or `null` field has the zero value. Integers must fit their
+//! type, and values are not converted between types. In a query string, the first value of a parameter is used, and an
+//! invalid number is read as 0.
 
 use super::json::Json;
 use super::response::HttpError;
@@ -12,14 +15,16 @@ use std::borrow::Cow;
 use std::fmt;
 use wukong_proto::Text;
 
-/// Members of one object; no route knows more than a score.
+/// The maximum number of fields in one object. No route uses more than about 20.
 const FIELDS_MAX: usize = 1_000;
-/// What a body that is compressed with gzip begins with.
+/// The first two bytes of gzip data.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
-/// Parameters of a query that are looked at.
+/// The maximum number of query parameters. Further parameters are ignored.
 const PARAMS_MAX: usize = 100;
 
-/// The members of a request body, as they stand in it.
+/// The fields of a JSON object, in their original order. Values are parsed on access.
+///
+/// The typed accessors return the zero value for a missing or `null` field, and an error for a field of the wrong type.
 #[derive(Clone, Debug, Default)]
 pub struct Fields<'a>(Vec<(Cow<'a, str>, Json<'a>)>);
 
@@ -29,18 +34,18 @@ fn type_error(name: &str, expected: &str) -> HttpError {
 
 fn parse_json(body: &[u8]) -> Result<Json<'_>, HttpError> {
     if body.is_empty() {
-        return Err(HttpError::new("the body is empty; JSON is expected"));
+        return Err(HttpError::new("the request body is empty; expected JSON"));
     }
     if body.starts_with(&GZIP_MAGIC) {
-        return Err(HttpError::new("the body is compressed, which is not understood here: send it as it is"));
+        return Err(HttpError::new("compressed request bodies are not supported; send uncompressed JSON"));
     }
     Json::parse(body).map_err(|e| HttpError::new(format!("the body is not valid JSON: {e}")))
 }
 
-/// A body that is an array of texts, at most so many.
+/// Parses a body that is a JSON array of at most `limit` strings. `null` is read as an empty array.
 ///
 /// # Errors
-/// It is something else, or longer.
+/// Fails if the body is not such an array, or has more than `limit` elements.
 pub fn parse_text_list(body: &[u8], limit: usize) -> Result<Vec<Text>, HttpError> {
     match parse_json(body)? {
         list if list.is_null() => Ok(Vec::new()),
@@ -56,7 +61,10 @@ fn parse_texts(name: &str, list: Json<'_>, limit: usize) -> Result<Vec<Text>, Ht
     })
 }
 
-/// The elements of an array, each read as it should be. What is beyond the limit is counted only.
+/// Parses each element of `list` with `parse_element`, which returns `None` for an invalid element.
+///
+/// Elements beyond `limit` are only counted, for the error message. `name` and `expected` are also used in error
+/// messages.
 fn parse_array<'a, T>(
     name: &str,
     list: Json<'a>,
@@ -75,28 +83,33 @@ fn parse_array<'a, T>(
     });
     match count {
         n if n > limit => Err(HttpError::new(format!(
-            "{name} has {n} elements; at most {limit} are taken in one request, ask again for the rest"
+            "{name} has {n} elements, but at most {limit} are allowed; split the request"
         ))),
         _ if all_valid => Ok(elements),
         _ => Err(type_error(name, expected)),
     }
 }
 
-/// An element of an array of objects. Its members are read when they are wanted, so that those of all elements are never there at once.
+/// An object in an array. Its fields are parsed on demand, so that the fields of all elements are never in memory at
+/// the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct LazyObject<'a>(Json<'a>);
 
 impl<'a> LazyObject<'a> {
+    /// Parses the object's fields.
+    ///
     /// # Errors
-    /// It has too many members.
+    /// Fails if the object has more than `FIELDS_MAX` fields.
     pub fn fields(self) -> Result<Fields<'a>, HttpError> {
-        Fields::from_json("an element", self.0)
+        Fields::from_json("an array element", self.0)
     }
 }
 
 impl<'a> Fields<'a> {
+    /// Parses a request body. `null` is read as an empty object.
+    ///
     /// # Errors
-    /// The body is empty, not JSON, or not an object.
+    /// Fails if the body is empty, is not a JSON object, or has more than `FIELDS_MAX` fields.
     pub fn parse(body: &'a [u8]) -> Result<Self, HttpError> {
         Self::from_json("the body", parse_json(body)?)
     }
@@ -114,21 +127,21 @@ impl<'a> Fields<'a> {
         });
         match count {
             ..=FIELDS_MAX => Ok(Self(fields)),
-            n => Err(HttpError::new(format!("{name} has {n} members; at most {FIELDS_MAX} are taken"))),
+            n => Err(HttpError::new(format!("{name} has {n} fields, but at most {FIELDS_MAX} are allowed"))),
         }
     }
 
-    /// The names of all members.
+    /// Returns the names of all fields.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| &**name)
     }
 
-    /// Whether the member is there and not null.
+    /// Returns whether the field is present and not `null`.
     pub fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    /// A member that is an object itself; an empty one if it is not there.
+    /// Returns the fields of a nested object.
     pub fn object(&self, name: &str) -> Result<Self, HttpError> {
         self.get(name).map_or_else(|| Ok(Self::default()), |value| Self::from_json(name, value))
     }
@@ -147,13 +160,13 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// An array of objects, at most so many.
+    /// Returns an array of at most `limit` objects.
     pub fn objects(&self, name: &str, limit: usize) -> Result<Vec<LazyObject<'a>>, HttpError> {
         let parse_element = |value: Json<'a>| (value.is_object() || value.is_null()).then_some(LazyObject(value));
         self.array(name, limit, "a JSON object", parse_element)
     }
 
-    /// An array of texts, at most so many.
+    /// Returns an array of at most `limit` strings.
     pub fn texts(&self, name: &str, limit: usize) -> Result<Vec<Text>, HttpError> {
         match self.get(name) {
             Some(list) if list.is_array() => parse_texts(name, list, limit),
@@ -161,22 +174,25 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// An array of integers, at most so many.
+    /// Returns an array of at most `limit` integers.
     pub fn i64s(&self, name: &str, limit: usize) -> Result<Vec<i64>, HttpError> {
         self.array(name, limit, "an array of integers", |value| value.number()?.as_i64())
     }
 
-    /// An integer as a truth value: only 1 is true.
+    /// Reads an integer field as a boolean. Only 1 is true.
     pub fn flag(&self, name: &str) -> Result<bool, HttpError> {
         Ok(self.i64(name)? == 1)
     }
 
-    /// The same, which may also be `true` or `false`.
+    /// Reads a boolean given as `true`, `false` or an integer. Among integers, only 1 is true.
     pub fn boolean(&self, name: &str) -> Result<bool, HttpError> {
         self.get(name).and_then(Json::boolean).map_or_else(|| self.flag(name), Ok)
     }
 
-    /// A member that is there and not null; an exact name goes before one in another case, and the last of the same name counts.
+    /// Returns the value of a field, or `None` if it is missing or `null`.
+    ///
+    /// An exact match of the name takes precedence over a case-insensitive match. If a name is repeated, the last value
+    /// is used.
     fn get(&self, name: &str) -> Option<Json<'a>> {
         let candidates = self.0.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
         let (_, value) = candidates.max_by(|(a, _), (b, _)| (a == name).cmp(&(b == name)).then_with(|| b.cmp(a)))?;
@@ -194,12 +210,12 @@ impl<'a> Fields<'a> {
         self.string(name).map(Cow::into_owned)
     }
 
-    /// The JSON text of a member, whatever it is, without blanks between its parts; empty if it is not there.
+    /// Returns a field of any type as compact JSON text, or an empty string if the field is missing or `null`.
     pub fn json(&self, name: &str) -> String {
         self.get(name).map(Json::compact).unwrap_or_default()
     }
 
-    /// A text that is not blank.
+    /// Returns a string field. Fails if it is missing or blank.
     pub fn required(&self, name: &str) -> Result<String, HttpError> {
         let text = self.string(name)?;
         if text.trim().is_empty() { Err(HttpError::new(format!("{name} is required"))) } else { Ok(text.into_owned()) }
@@ -216,7 +232,7 @@ impl<'a> Fields<'a> {
         match self.get(name) {
             None => Ok(0),
             Some(value) => {
-                value.number().and_then(|n| n.as_u64()).ok_or_else(|| type_error(name, "an integer of 0 or more"))
+                value.number().and_then(|n| n.as_u64()).ok_or_else(|| type_error(name, "a non-negative integer"))
             }
         }
     }
@@ -229,7 +245,7 @@ impl<'a> Fields<'a> {
         u8::try_from(self.u64(name)?).map_err(|_| type_error(name, "an integer from 0 to 255"))
     }
 
-    /// Numbers from 0 to 255, as an array or as base64 of the bytes.
+    /// Returns bytes given as a base64 string or as an array of integers from 0 to 255.
     pub fn bytes(&self, name: &str) -> Result<Vec<u8>, HttpError> {
         const EXPECTED: &str = "base64 with padding, or an array of integers from 0 to 255";
         match self.get(name) {
@@ -245,7 +261,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The query of a request.
+/// The query parameters of a request, as decoded name-value pairs.
 #[derive(Clone, Debug, Default)]
 pub struct Params(Vec<(String, String)>);
 
@@ -256,7 +272,7 @@ impl<'de> Deserialize<'de> for Params {
             type Value = Params;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("names with values")
+                f.write_str("name-value pairs")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Params, A::Error> {
@@ -279,33 +295,34 @@ impl Params {
         Query::try_from_uri(uri).map(|Query(params)| params).unwrap_or_default()
     }
 
-    /// Names and values, in their order.
+    /// Returns the name-value pairs in their original order.
     #[must_use]
     pub fn into_pairs(self) -> Vec<(String, String)> {
         self.0
     }
 
-    /// The first value.
+    /// Returns the first value of a parameter, or `None` if it is missing.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
+    /// Returns the first value of a parameter, or an empty string if it is missing.
     #[must_use]
     pub fn text(&self, name: &str) -> &str {
         self.get(name).unwrap_or_default()
     }
 
-    /// The first value, if it is not blank.
+    /// Returns the first value of a required parameter.
     ///
     /// # Errors
-    /// It is, or absent.
+    /// Fails if the parameter is missing or blank.
     pub fn required(&self, name: &str) -> Result<&str, HttpError> {
         let text = self.text(name);
         if text.trim().is_empty() { Err(HttpError::new(format!("{name} is required"))) } else { Ok(text) }
     }
 
-    /// A number of the type wanted; 0 for what is none.
+    /// Parses a parameter as a number. Returns 0 if it is missing or invalid.
     #[must_use]
     pub fn number<T: std::str::FromStr + Default>(&self, name: &str) -> T {
         self.text(name).parse().unwrap_or_default()
@@ -327,8 +344,8 @@ mod tests {
         assert_eq!(fields.i64("limit").unwrap(), 3);
         assert_eq!(parse_fields(r#"{"Uid":"u"}"#).text("uid").unwrap(), "u");
         assert_eq!(parse_fields(r#"{"uid":null,"UID":"x"}"#).text("uid").unwrap(), "");
-        assert_eq!(parse_fields(r#"{"uid":"a","uid":"b","Uid":"c"}"#).text("uid").unwrap(), "b", "the last counts");
-        assert_eq!(parse_fields(r#"{"Uid":"a","UID":"b","UID":"c"}"#).text("uid").unwrap(), "c", "the first in order");
+        assert_eq!(parse_fields(r#"{"uid":"a","uid":"b","Uid":"c"}"#).text("uid").unwrap(), "b", "last value wins");
+        assert_eq!(parse_fields(r#"{"Uid":"a","UID":"b","UID":"c"}"#).text("uid").unwrap(), "c", "smallest name wins");
         assert_eq!(parse_fields(r#"{"\u0075id":"\u0061\n"}"#).text("uid").unwrap(), "a\n");
     }
 
@@ -394,7 +411,7 @@ mod tests {
         let make_object = |n: usize| format!("{{{}}}", vec!["\"\":0"; n].join(","));
         assert!(Fields::parse(make_object(FIELDS_MAX).as_bytes()).is_ok());
         let message = Fields::parse(make_object(FIELDS_MAX + 1).as_bytes()).unwrap_err().msg;
-        assert!(message.contains("1001 members"), "{message}");
+        assert!(message.contains("1001 fields"), "{message}");
         let nested = format!(r#"{{"a":{0},"b":[{0}]}}"#, make_object(FIELDS_MAX + 1));
         let fields = parse_fields(&nested);
         assert!(fields.object("a").is_err() && fields.objects("b", 1).unwrap()[0].fields().is_err());

@@ -1,4 +1,5 @@
-//! JSON text that is looked into, not built up: what reading costs follows from what is asked for, never from what the text holds.
+//! A lazy JSON reader that works on the original text and builds no value tree. Memory use depends on which values the
+//! caller reads, not on what the client sent.
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
@@ -6,13 +7,15 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 
-/// A value within a text that was found valid.
+/// The unparsed text of one value in a validated JSON document.
 #[derive(Clone, Copy, Debug)]
 pub struct Json<'a>(&'a str);
 
 impl<'a> Json<'a> {
+    /// Validates `text` and returns its top-level value.
+    ///
     /// # Errors
-    /// The text is not JSON.
+    /// Fails if `text` is not valid JSON.
     pub fn parse(text: &'a [u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice::<Validator>(text)?;
         serde_json::from_slice::<&RawValue>(text).map(|raw| Self(raw.get()))
@@ -30,7 +33,7 @@ impl<'a> Json<'a> {
         self.0.starts_with('[')
     }
 
-    /// True or false, if it is one of them.
+    /// Returns the value as a boolean, or `None` if it has another type.
     pub fn boolean(self) -> Option<bool> {
         self.0.parse().ok()
     }
@@ -47,20 +50,21 @@ impl<'a> Json<'a> {
         self.0.starts_with(|c: char| c == '-' || c.is_ascii_digit()).then(|| serde_json::from_str(self.0).ok())?
     }
 
-    /// Shows each element of an array. Of any other value nothing.
+    /// Calls `visit` for each element of an array. Does nothing if the value is not an array.
     pub fn for_each_element(self, visit: impl FnMut(Json<'a>)) {
-        // A valid array gives no error.
+        // The text is already validated, so this cannot fail.
         let _ =
             self.is_array().then(|| serde_json::Deserializer::from_str(self.0).deserialize_seq(ArrayVisitor(visit)));
     }
 
-    /// Shows each member of an object, those with the same name too. Of any other value nothing.
+    /// Calls `visit` with the name and value of each field of an object, including repeated names. Does nothing if the
+    /// value is not an object.
     pub fn for_each_field(self, visit: impl FnMut(Cow<'a, str>, Json<'a>)) {
         let _ =
             self.is_object().then(|| serde_json::Deserializer::from_str(self.0).deserialize_map(ObjectVisitor(visit)));
     }
 
-    /// The text without the blanks between its parts.
+    /// Returns the JSON text without whitespace between tokens.
     pub fn compact(self) -> String {
         let mut out = String::with_capacity(self.0.len());
         let (mut in_string, mut escaped) = (false, false);
@@ -109,7 +113,8 @@ impl<'a, F: FnMut(Cow<'a, str>, Json<'a>)> Visitor<'a> for ObjectVisitor<F> {
     }
 }
 
-/// Any JSON value, checked as strictly as if it were kept: numbers that fit, whole surrogate pairs, a bounded depth.
+/// Validates a JSON value without storing it. The checks are as strict as those of `serde_json::Value`: numbers must be
+/// in range, surrogate pairs must be complete, and the nesting depth is limited.
 struct Validator;
 
 impl<'de> Deserialize<'de> for Validator {
@@ -166,7 +171,7 @@ mod tests {
     use serde_json::Value;
     use wukong_util::fuzz::run_rounds;
 
-    /// What a tree of values would say of the same text.
+    /// Asserts that `Json` and `serde_json::Value` produce the same value or the same error for `text`.
     fn assert_parses_like_serde(text: &[u8]) {
         let (tree, json) = (serde_json::from_slice::<Value>(text), Json::parse(text));
         let (tree, json) = match (tree, json) {

@@ -1,5 +1,5 @@
-//! What every request goes through: who may ask, preflight, the token, CORS headers, the body; and what becomes of paths
-//! that nobody serves.
+//! Builds the router and the middleware that every request passes through: the cross-origin check, CORS, authentication
+//! and reading the body. Also handles unknown paths and methods.
 
 use super::conn_limiter::ConnPermit;
 use super::response::{self, HttpError};
@@ -20,11 +20,12 @@ use subtle::ConstantTimeEq;
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
 use wukong_util::sync::lock;
 
-/// Probes are served without the token, and what is the same on every server.
+/// Paths that need no token: the health probes and the API documentation, which is the same on every server.
 const PUBLIC_PATHS: [&str; 5] = ["/health", "/healthz", "/readyz", "/docs", "/openapi.json"];
-/// Where clients, which are web pages too, ask for the addresses that they connect to.
+/// The path at which clients look up the address to connect to. Clients may be web pages, so it is exempt from the
+/// cross-origin check.
 const ROUTE_PATH: &str = "/route";
-/// Where load generators prepare what they measure, with a token of their own.
+/// The prefix of the routes for load generators, which can have their own token.
 const BENCH_PREFIX: &str = "/bench/v1/";
 
 const ALLOW_HEADERS: &str = "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, accept, \
@@ -36,7 +37,7 @@ const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
     (header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, OPTIONS, GET, PUT, DELETE, PATCH")),
 ];
 
-/// The API of one node.
+/// Builds the router for the HTTP API, with all routes and middleware.
 pub fn router(api: Arc<Api>) -> Router {
     let table = routes::route_table(&api);
     let endpoints: Arc<[(Method, &'static str)]> = table.endpoints().into();
@@ -53,7 +54,7 @@ pub fn router(api: Arc<Api>) -> Router {
         .with_state(api)
 }
 
-/// A path that differs from a served one by a slash at its end is redirected; all others do not exist.
+/// Handles an unknown path. Redirects if the route exists without the trailing slash, and returns 404 otherwise.
 fn redirect_or_not_found(endpoints: &[(Method, &'static str)], request: &Request) -> Response {
     let uri = request.uri();
     let is_served = |path: &&str| endpoints.iter().any(|(m, p)| m == request.method() && p == path);
@@ -73,7 +74,8 @@ fn redirect_or_not_found(endpoints: &[(Method, &'static str)], request: &Request
     response
 }
 
-/// 404 as in the reference; a header names the methods that are served.
+/// Handles a known path with the wrong method. Returns 404 like upstream, with the supported methods in the `Allow`
+/// header.
 fn method_not_allowed(endpoints: &[(Method, &'static str)], request: &Request) -> Response {
     let methods = endpoints.iter().filter(|(_, path)| *path == request.uri().path()).map(|(method, _)| method.as_str());
     let mut response = response::not_found();
@@ -83,6 +85,7 @@ fn method_not_allowed(endpoints: &[(Method, &'static str)], request: &Request) -
     response
 }
 
+/// Checks the origin and the token, responds to CORS preflight requests, and adds the CORS headers.
 async fn check_access(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     api.counters.requests.fetch_add(1, Ordering::Relaxed);
     let cross_origin_error = check_origin(&api, &request).err();
@@ -97,20 +100,21 @@ async fn check_access(State(api): State<Arc<Api>>, request: Request, next: Next)
     if !response.status().is_success() {
         api.counters.refused.fetch_add(1, Ordering::Relaxed);
     }
-    // Without these headers a browser keeps the answer from the page.
+    // A rejected origin gets no CORS headers, so that the browser does not let the page read the response.
     if cross_origin_error.is_none() {
         response.headers_mut().extend(CORS_HEADERS);
     }
     response
 }
 
-/// Whoever may not come in asks for nothing more on this connection: thousands of requests may stand behind this one.
+/// Adds `Connection: close` to a rejection, because the client may have pipelined thousands of further requests.
 fn with_connection_close(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
-/// While there is no manager token, web pages of strangers are told from back ends by what browsers say.
+/// Rejects cross-origin requests from web pages if no manager token is configured. The headers that browsers send
+/// distinguish these requests from those of backends (http-api 2.5).
 fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
     let (uri, headers) = (request.uri(), request.headers());
     let path = uri.path();
@@ -130,23 +134,24 @@ fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
 
 fn reject_cross_origin(api: &Api, error: &CrossOriginError) -> Response {
     if api.counters.cross_origin_refused.fetch_add(1, Ordering::Relaxed) == 0 {
-        tracing::warn!("the HTTP API refused a request (and will refuse others without a word here): {error}");
+        tracing::warn!(%error, "HTTP API rejected a cross-origin request; further rejections are not logged");
     }
     HttpError::with_code(StatusCode::FORBIDDEN, error.to_string()).into_response()
 }
 
-/// The manager token is wanted of every request but the probes; a load generator shows the bench token in its place.
+/// Checks the manager token, if one is configured. `PUBLIC_PATHS` do not require it. If a bench token is configured,
+/// the bench routes require that token instead.
 fn authenticate(api: &Api, request: &Request) -> Result<(), Box<Response>> {
     let (path, headers) = (request.uri().path(), request.headers());
     let header_bytes = |name: &str| headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
-    // The time that it takes tells nothing of where two tokens differ.
+    // Compare in constant time, so that timing does not reveal where the tokens differ.
     let tokens_match = |a: &str, b: &[u8]| bool::from(a.as_bytes().ct_eq(b));
     if let Some(expected) =
         api.settings.bench.as_ref().and_then(|bench| bench.token.as_ref()).filter(|_| path.starts_with(BENCH_PREFIX))
     {
         let bearer = header_bytes("authorization").strip_prefix(b"Bearer ").unwrap_or_default();
         let error_body =
-            || json!({"error": "the header Authorization must be: Bearer and the token that is set as bench.apiToken"});
+            || json!({"error": "the Authorization header must be `Bearer <value of bench.apiToken>`"});
         return match tokens_match(expected, bearer) {
             true => Ok(()),
             false => Err(Box::new(response::json(StatusCode::UNAUTHORIZED, &error_body()))),
@@ -162,31 +167,30 @@ fn authenticate(api: &Api, request: &Request) -> Result<(), Box<Response>> {
     match PUBLIC_PATHS.contains(&path) {
         true => Ok(()),
         false => {
-            let problem =
-                if headers.contains_key("token") { "is not the one" } else { "is missing; it has to be the one" };
+            let problem = if headers.contains_key("token") { "is incorrect" } else { "is missing" };
             let reason =
-                format!("the header `token` {problem} that is set as managerToken (WK_MANAGERTOKEN) at this server");
+                format!("the `token` header {problem}; it must match this server's managerToken (WK_MANAGERTOKEN)");
             if let Some(peer) = conn_permit(request).map(|permit| permit.peer.to_canonical())
                 && lock(&api.auth_log_limiter).should_log(peer, Instant::now())
             {
-                tracing::warn!("the HTTP API refused a request from {peer}: {reason}");
+                tracing::warn!(%peer, %reason, "HTTP API rejected an unauthenticated request");
             }
             Err(Box::new(HttpError::with_code(StatusCode::UNAUTHORIZED, reason).into_response()))
         }
     }
 }
 
-/// The connection that the request came by.
+/// Returns the permit of the connection on which the request arrived, if it came through the accept loop.
 fn conn_permit(request: &Request) -> Option<&Arc<ConnPermit>> {
     request.extensions().get()
 }
 
-/// Reads the whole body, within its limits, before the handler runs.
+/// Reads the complete body, subject to the body budget, and then runs the handler.
 async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let content_length = parts.headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
     match api.body_budget.read(body, content_length).await {
-        // The memory is given back when the answer is there.
+        // The reservation is held until the handler returns.
         Ok((bytes, _reservation)) => {
             let request = Request::from_parts(parts, Body::from(bytes));
             if let Some(permit) = conn_permit(&request) {
@@ -198,20 +202,21 @@ async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) ->
     }
 }
 
+/// Returns the request counters of the HTTP API.
 pub(super) fn metrics(api: &Api) -> [Metric; 3] {
     let counter = |name, help, value: &std::sync::atomic::AtomicU64| {
         Metric::counter(name, help).with_value("", value.load(Ordering::Relaxed) as f64)
     };
     [
-        counter("wukongim_http_requests", "Requests to the HTTP API.", &api.counters.requests),
+        counter("wukongim_http_requests", "Requests received by the HTTP API.", &api.counters.requests),
         counter(
             "wukongim_http_requests_refused",
-            "Requests answered with something other than success.",
+            "HTTP API requests whose response status was not 2xx.",
             &api.counters.refused,
         ),
         counter(
             "wukongim_http_cross_origin_refused",
-            "Requests that a stranger's web page may have made, while there is no manager token.",
+            "HTTP API requests rejected as cross-origin. The check applies only if no manager token is set.",
             &api.counters.cross_origin_refused,
         ),
     ]

@@ -1,6 +1,8 @@
-//! The HTTP API: parses, asks the shard that owns the key, formats. It decides nothing about messages.
+//! The HTTP API. A handler parses the request, passes it to the shard that owns the key, and formats the response.
+//! Messaging logic belongs in the core, not in this module.
 //!
-//! Envelopes and quirks are those of the reference (http-api 2.1 to 2.4), because business back ends rely on them.
+//! Response envelopes and edge cases match upstream WuKongIM (http-api 2.1 to 2.4), because application backends rely
+//! on them.
 
 mod body_budget;
 mod conn_limiter;
@@ -44,65 +46,71 @@ use wukong_net::shards::ShardApi;
 use wukong_util::access::CrossOriginPolicy;
 use wukong_util::log_limiter::LogLimiter;
 
-/// Everything the handlers know.
+/// The state shared by all HTTP handlers.
 pub struct Api {
+    /// The interface to this node's shards.
     pub core: Arc<dyn ShardApi>,
-    /// When set, every route but the probes wants it in the header `token`.
+    /// The token that requests must send in the `token` header. Health probes and the API documentation are exempt.
+    /// `None` disables authentication.
     pub manager_token: Option<String>,
+    /// The id of this node.
     pub node_id: u64,
+    /// The client addresses of this node, as returned by `/route`.
     pub addresses: Addresses,
+    /// The configurable behavior of the routes.
     pub settings: Settings,
-    /// Figures that do not come from the shards.
+    /// Returns additional metrics that do not come from the shards.
     pub extra_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
-    /// What `/readyz` says beside that the node serves.
+    /// Returns the warnings that `/readyz` includes when the node is ready.
     health_warnings: HealthWarningsFn,
-    /// `None`: the node is alone.
+    /// `None` if the node is standalone.
     cluster: Option<Arc<Cluster>>,
-    /// `None`: search is off.
+    /// `None` if search is disabled.
     search: Option<Arc<Search>>,
     retention: Arc<Retention>,
     started_at: Instant,
-    /// When the processor time was last looked at, and how much it was.
+    /// The time of the last CPU sample for `/varz`, and the CPU time that the process had used by then.
     last_cpu_sample: Mutex<(Instant, Duration)>,
     counters: HttpCounters,
     hooks: HookContext,
-    /// Who came without the right manager token.
+    /// Limits how often authentication failures are logged for each IP address.
     auth_log_limiter: Mutex<LogLimiter<IpAddr>>,
-    /// Which web pages may use the API while there is no manager token, and by what names it may be called.
+    /// The origins and host names that are allowed if no manager token is configured.
     cross_origin_policy: CrossOriginPolicy,
-    /// `None` where routes are tested without a node.
+    /// The plugin manager. `None` in tests that run without a node.
     plugins: Option<Arc<Plugins>>,
-    /// For backups; `None` likewise.
+    /// The storage snapshots for backups. `None` in tests that run without a node.
     snapshots: Option<BackupSnapshots>,
-    /// The same.
+    /// The source of statistics, timelines and traces. `None` in tests that run without a node.
     monitor: Option<Arc<Monitor>>,
-    /// The same.
+    /// Serves the inspection routes. `None` in tests that run without a node.
     inspector: Option<Inspector>,
-    /// Where the console listens.
+    /// The listen address of the console, or `None` if the console is not running.
     manager_addr: Option<SocketAddr>,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
 }
 
-/// Names and texts for a probe.
+/// A callback that returns the current health warnings as `(name, message)` pairs. Each pair becomes a field of the
+/// `/readyz` response.
 pub type HealthWarningsFn = Box<dyn Fn() -> Vec<(&'static str, String)> + Send + Sync>;
 
-/// What the operator chose about routes.
+/// The configurable behavior of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// POST /message/sync answers with what waits; false: always with nothing.
+    /// Whether `POST /message/sync` returns unacknowledged commands. If `false`, it always returns an empty list.
     pub command_sync: bool,
-    /// The routes below /bench/v1; without it there are none.
+    /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
-    /// By which name the manager logs in: shown, and used for nothing here.
+    /// The uid with which the manager logs in. The HTTP API only reports it in `/varz`.
     pub manager_uid: String,
-    /// The time that a client has to send the head of a request.
+    /// The maximum time for a client to send the request head (the request line and headers).
     pub head_timeout: Duration,
-    /// The time that POST /message/send waits for the outcome.
+    /// The maximum time that `POST /message/send` waits for the outcome of a message.
     pub send_wait_timeout: Duration,
 }
 
-/// The default of [`Settings::send_wait_timeout`] (http-api 4.1).
+/// The default value of [`Settings::send_wait_timeout`] (http-api 4.1).
 pub const SEND_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Default for Settings {
@@ -117,15 +125,16 @@ impl Default for Settings {
     }
 }
 
-/// The routes that load generators use.
+/// The settings of the `/bench/v1` routes, which load generators use (http-api 18.4).
 #[derive(Clone)]
 pub struct BenchSettings {
-    /// What they want in place of the manager token, if anything.
+    /// The bearer token that these routes require instead of the manager token. If `None`, they are authenticated like
+    /// other routes.
     pub token: Option<String>,
 }
 
 impl fmt::Debug for BenchSettings {
-    /// Without the secret.
+    /// Omits the token, which is a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BenchSettings").finish_non_exhaustive()
     }
@@ -139,6 +148,8 @@ struct HttpCounters {
 }
 
 impl Api {
+    /// Creates the state of a standalone node with default settings. Use the `with_*` methods to add the other
+    /// components.
     #[must_use]
     pub fn new(
         core: Arc<dyn ShardApi>,
@@ -178,61 +189,73 @@ impl Api {
         }
     }
 
+    /// Replaces the default settings.
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> Self {
         Self { settings, ..self }
     }
 
+    /// Sets the cluster that this node belongs to. `None` means that the node is standalone.
     #[must_use]
     pub fn with_cluster(self, cluster: Option<Arc<Cluster>>) -> Self {
         Self { cluster, ..self }
     }
 
+    /// Sets the search service. `None` means that search is disabled.
     #[must_use]
     pub fn with_search(self, search: Option<Arc<Search>>) -> Self {
         Self { search, ..self }
     }
 
+    /// Sets the service behind the retention, delete and erase routes.
     #[must_use]
     pub fn with_retention(self, retention: Arc<Retention>) -> Self {
         Self { retention, ..self }
     }
 
+    /// Sets the context for the `/hooks` routes.
     #[must_use]
     pub fn with_hooks(self, hooks: HookContext) -> Self {
         Self { hooks, ..self }
     }
 
+    /// Sets the plugin manager for the plugin routes.
     #[must_use]
     pub fn with_plugins(self, plugins: Arc<Plugins>) -> Self {
         Self { plugins: Some(plugins), ..self }
     }
 
+    /// Sets the storage snapshots for the `/backup` routes.
     #[must_use]
     pub fn with_snapshots(self, snapshots: BackupSnapshots) -> Self {
         Self { snapshots: Some(snapshots), ..self }
     }
 
+    /// Sets the monitor for `/stats`, `/timeline` and `/trace`.
     #[must_use]
     pub fn with_monitor(self, monitor: Monitor) -> Self {
         Self { monitor: Some(Arc::new(monitor)), ..self }
     }
 
+    /// Sets the inspector for routes such as `/channels`, `/users` and `/message/locate`.
     #[must_use]
     pub fn with_inspector(self, inspector: Inspector) -> Self {
         Self { inspector: Some(inspector), ..self }
     }
 
+    /// Sets the console address that `/varz` reports. `None` means that the console is not running.
     #[must_use]
     pub fn with_manager_addr(self, manager_addr: Option<SocketAddr>) -> Self {
         Self { manager_addr, ..self }
     }
 
+    /// Sets the origins and host names that are allowed if no manager token is configured.
     #[must_use]
     pub fn with_cross_origin_policy(self, cross_origin_policy: CrossOriginPolicy) -> Self {
         Self { cross_origin_policy, ..self }
     }
 
+    /// Sets the callback that provides the warnings in the `/readyz` response.
     #[must_use]
     pub fn with_health_warnings(self, health_warnings: HealthWarningsFn) -> Self {
         Self { health_warnings, ..self }

@@ -1,4 +1,4 @@
-//! The envelopes of http-api 2.1.
+//! Builds HTTP responses, including the JSON envelopes defined in http-api 2.1.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -24,26 +24,31 @@ struct ErrorBody<'a> {
     status: u16,
 }
 
-/// A failed request: the reference answers 400 with this envelope, whatever the cause.
+/// An error response with the body `{"msg": ..., "status": ...}`. Like upstream, the API uses HTTP 400 for almost every
+/// failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpError {
+    /// The HTTP status code.
     pub code: StatusCode,
-    /// The member `status`: the code, but for the few cases where the reference says something else with 400.
+    /// The `status` field of the body. It equals `code`, except in the few cases where upstream sends another value
+    /// with HTTP 400.
     pub status: u16,
     pub msg: String,
 }
 
 impl HttpError {
+    /// Creates an HTTP 400 error.
     pub fn new(msg: impl Into<String>) -> Self {
         Self::with_code(StatusCode::BAD_REQUEST, msg)
     }
 
-    /// 400 with another `status` in the envelope.
+    /// Creates an HTTP 400 error with a different `status` in the body.
     pub fn with_status(status: u16, msg: impl Into<String>) -> Self {
         Self { status, ..Self::new(msg) }
     }
 
-    /// For what the reference has no answer of its own (limits, time-outs of the request itself).
+    /// Creates an error with the given HTTP status code. Use it for failures that have no upstream equivalent, such as
+    /// size limits and request timeouts.
     pub fn with_code(code: StatusCode, msg: impl Into<String>) -> Self {
         Self { code, status: code.as_u16(), msg: msg.into() }
     }
@@ -74,12 +79,13 @@ pub fn json<T: Serialize>(code: StatusCode, value: &T) -> Response {
     }
 }
 
-/// Our own values always serialise; should one not, the caller must not take it for success.
+/// Returns HTTP 500 for a serialization failure. This is not expected to happen, but the client must not mistake it for
+/// success.
 pub fn serialization_error(error: &serde_json::Error) -> Response {
     build(StatusCode::INTERNAL_SERVER_ERROR, CONTENT_TYPE_TEXT, error.to_string())
 }
 
-/// What is JSON already.
+/// Returns HTTP 200 with a body that is already JSON text.
 pub fn json_text(text: impl Into<Body>) -> Response {
     build(StatusCode::OK, CONTENT_TYPE_JSON, text)
 }
@@ -91,22 +97,23 @@ fn build(code: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> 
     response
 }
 
-/// `{"status":200}`.
+/// Returns the `OK` envelope: `{"status":200}`.
 pub fn ok() -> Response {
     json(StatusCode::OK, &StatusBody { status: 200 })
 }
 
-/// `STATUS(n)`: a refusal that the reference answers with HTTP 200.
+/// Returns the `STATUS(n)` envelope: HTTP 200 with a reason code in `status`. Upstream reports some rejections this
+/// way.
 pub fn status(reason: ReasonCode) -> Response {
     json(StatusCode::OK, &StatusBody { status: u16::from(reason.0) })
 }
 
-/// `STATUS(404)`: no such message.
+/// Returns the `STATUS(404)` envelope: HTTP 200 with `{"status":404}`.
 pub fn message_not_found() -> Response {
     json(StatusCode::OK, &StatusBody { status: 404 })
 }
 
-/// `DATA(x)`.
+/// Returns the `DATA(x)` envelope: `{"status":200,"data":x}`.
 pub fn data<T: Serialize>(value: &T) -> Response {
     #[derive(Serialize)]
     struct DataBody<'a, T> {
@@ -116,15 +123,15 @@ pub fn data<T: Serialize>(value: &T) -> Response {
     json(StatusCode::OK, &DataBody { status: 200, data: value })
 }
 
-/// The value itself, without envelope.
+/// Returns HTTP 200 with `value` as the JSON body, without an envelope.
 pub fn raw<T: Serialize>(value: &T) -> Response {
     json(StatusCode::OK, value)
 }
 
-/// An element of a long answer as text, which takes a tenth of what a tree of values does.
+/// Serializes one element of a large response. JSON text needs about a tenth of the memory of a `serde_json::Value`.
 ///
 /// # Errors
-/// It does not serialise, which our own values always do.
+/// Returns HTTP 500 if serialization fails, which is not expected for the server's own types.
 pub fn to_raw_json<T: Serialize>(value: &T) -> Result<Box<RawValue>, HttpError> {
     to_raw_value(value).map_err(|e| HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))
 }
@@ -133,7 +140,7 @@ pub fn text(code: StatusCode, body: impl Into<Body>) -> Response {
     build(code, CONTENT_TYPE_TEXT, body)
 }
 
-/// A path or a method that nobody serves.
+/// Returns the plain-text 404 response for an unknown path or method.
 pub fn not_found() -> Response {
     build(StatusCode::NOT_FOUND, HeaderValue::from_static("text/plain"), "404 page not found")
 }

@@ -1,4 +1,4 @@
-//! The accept loop of the HTTP API, with its time-outs.
+//! The HTTP server: accepts connections, enforces their timeouts, and shuts down gracefully.
 
 use super::conn_limiter::{ConnLimiter, ConnPermit};
 use super::https;
@@ -22,29 +22,33 @@ use tokio::sync::watch;
 use tokio::time::Sleep;
 use wukong_net::tls::{Credentials, MaybeTlsStream};
 
-/// Time-outs of a connection.
+/// The timeouts of one connection.
 #[derive(Clone, Copy)]
 struct Timeouts {
-    /// From the start of the connection, later from the first byte of a request, to the end of its head.
+    /// The maximum time to receive a request head (the request line and headers). It starts when the connection is
+    /// accepted or, for later requests, at their first byte.
     head: Duration,
-    /// Between requests; longer than most clients' pools keep theirs.
+    /// The maximum idle time between requests. The default is longer than the idle timeout of most client connection
+    /// pools.
     keep_alive: Duration,
-    /// An answer of which nothing can be written for so long is not waited for.
+    /// The maximum time that writing a response may make no progress.
     write: Duration,
 }
 
-/// The default time that a client has to send the head of a request.
+/// The default maximum time for a client to send the request head (the request line and headers).
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_TIMEOUTS: Timeouts =
     Timeouts { head: HEAD_TIMEOUT, keep_alive: Duration::from_secs(75), write: Duration::from_secs(30) };
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// How long requests in flight may take when the node stops.
+/// How long in-flight requests may continue after shutdown starts.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long accepting rests after it failed for want of file descriptors.
+/// The delay after `accept` fails, for example because file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Serves until `stop` becomes true, then lets requests in flight finish, for a while. At most so many connections are open.
-/// With credentials the port speaks HTTPS.
+/// Serves `router` on `listener` until `shutdown` becomes `true` or its sender is dropped. In-flight requests then have
+/// up to 2 seconds to finish.
+///
+/// At most `connections_max` connections are open at a time. If `tls` is set, the port serves HTTPS.
 pub async fn serve(
     listener: TcpListener,
     tls: Option<Arc<Credentials>>,
@@ -72,7 +76,7 @@ async fn serve_with_timeouts(
     shutdown: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
-    // One more is open while another leaves for it.
+    // Subtract one for the newly accepted connection, which is already open while it waits for an eviction.
     let limiter = ConnLimiter::new(connections_max.saturating_sub(1));
     tokio::select! {
         biased;
@@ -81,7 +85,7 @@ async fn serve_with_timeouts(
     }
     drop(listener);
     if tokio::time::timeout(SHUTDOWN_TIMEOUT, limiter.wait_until_empty()).await.is_err() {
-        tracing::debug!("HTTP connections are cut off");
+        tracing::debug!("HTTP connections are still open after the shutdown timeout");
     }
 }
 
@@ -107,7 +111,7 @@ async fn accept_loop(
                 ));
             }
             Err(e) => {
-                tracing::debug!("HTTP accept: {e}");
+                tracing::debug!(error = %e, "failed to accept an HTTP connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
@@ -174,7 +178,7 @@ async fn serve_requests(
         biased;
         result = connection.as_mut() => result,
         () = permit.wait_for_eviction() => {
-            tracing::debug!("an idle or slow HTTP connection makes room for others");
+            tracing::debug!("evicting an idle or slow HTTP connection");
             return;
         }
         () = wait_for_shutdown(shutdown) => {
@@ -183,20 +187,22 @@ async fn serve_requests(
         }
     };
     if let Err(e) = result {
-        tracing::debug!("an HTTP connection ended early: {e:?}");
+        tracing::debug!(error = ?e, "HTTP connection closed with an error");
     }
 }
 
 async fn wait_for_shutdown(mut shutdown: watch::Receiver<bool>) {
-    // The sender gone means the same.
+    // A dropped sender also means shutdown.
     let _ = shutdown.wait_for(|shutdown| *shutdown).await;
 }
 
-/// A stream whose reads fail when a request's head takes too long, and whose writes fail when the client takes nothing. The server
-/// library has one time-out for both the head and the wait for the next request, and idle connections may wait longer.
+/// A stream that enforces the head timeout on reads and the write timeout on writes.
+///
+/// hyper has a single timeout for both waiting for the next request and reading its head. That timeout is used for
+/// keep-alive, so the shorter head timeout is enforced here.
 struct TimeoutStream {
     stream: MaybeTlsStream,
-    /// A request is being answered.
+    /// Whether a request is being handled. The head timeout does not apply during that time.
     busy: Arc<AtomicBool>,
     timeouts: Timeouts,
     head_timer: Option<Pin<Box<Sleep>>>,
@@ -209,7 +215,7 @@ impl TimeoutStream {
         Self { stream, busy, timeouts, head_timer, write_timer: None }
     }
 
-    /// Lets a write that waits fail after a while; one that gets on begins anew.
+    /// Fails a write that has been pending for the write timeout. Any progress resets the timer.
     fn apply_write_timeout<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if result.is_ready() {
             self.write_timer = None;
@@ -247,7 +253,7 @@ impl AsyncWrite for TimeoutStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.stream.has_output() {
-            // That is no progress of a write that waits.
+            // A flush with nothing to write is not progress, so it must not reset the write timer.
             return Poll::Ready(Ok(()));
         }
         let result = Pin::new(&mut self.stream).poll_flush(cx);
@@ -282,10 +288,10 @@ mod tests {
     use std::time::Instant;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    /// Each test shortens the time that it is about, so that no other can end its connection.
+    /// Each test shortens only the timeout under test, so that no other timeout can close its connection.
     const LONG_TIMEOUTS: Timeouts = Timeouts { head: HOUR, keep_alive: HOUR, write: HOUR };
 
-    /// A server of eight connections, whose `/large` answers with 16 MiB.
+    /// Starts a server with a limit of eight connections. `/large` returns 16 MiB.
     fn start_server(timeouts: Timeouts) -> (SocketAddr, watch::Sender<bool>) {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -310,13 +316,13 @@ mod tests {
         stream
     }
 
-    /// How many bytes the server says before it closes.
+    /// Reads until the server closes the connection, and returns the number of bytes read.
     fn read_until_closed(stream: &mut std::net::TcpStream) -> usize {
         let (mut total, mut buffer) = (0, [0; 65_536]);
         loop {
             match stream.read(&mut buffer) {
                 Ok(n) if n > 0 => total += n,
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => panic!("it stays open"),
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => panic!("the server did not close the connection"),
                 _ => return total,
             }
         }
@@ -329,7 +335,7 @@ mod tests {
         let (addr, _shutdown) = start_server(Timeouts { head: MS(400), ..LONG_TIMEOUTS });
         let started = Instant::now();
         read_until_closed(&mut connect(addr));
-        assert!(MS(400) <= started.elapsed(), "nothing at all: {:?}", started.elapsed());
+        assert!(MS(400) <= started.elapsed(), "the silent connection was closed too early: {:?}", started.elapsed());
 
         let started = Instant::now();
         let mut slow = connect(addr);
@@ -337,10 +343,10 @@ mod tests {
             if slow.write_all(&[*byte]).is_err() {
                 break;
             }
-            assert!(started.elapsed() < MS(60_000), "each byte restarts the timeout");
+            assert!(started.elapsed() < MS(60_000), "received bytes must not restart the head timeout");
             std::thread::sleep(MS(20));
         }
-        assert!(MS(400) <= started.elapsed(), "byte by byte: {:?}", started.elapsed());
+        assert!(MS(400) <= started.elapsed(), "the slow connection was closed too early: {:?}", started.elapsed());
     }
 
     /// Sends a request for `/small` and checks the response.
@@ -391,7 +397,7 @@ mod tests {
                 stream.read(&mut [0; 1]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
             })
             .collect();
-        assert_eq!(open.iter().position(|open| *open), Some(34), "the youngest seven stay: {open:?}");
+        assert_eq!(open.iter().position(|open| *open), Some(34), "only the newest seven should stay open: {open:?}");
         assert!(open[34..].iter().all(|open| *open), "{open:?}");
     }
 
@@ -403,13 +409,13 @@ mod tests {
         stalled.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         // Writing fails once the server has closed the connection. Empty lines between requests are ignored.
         while stalled.write_all(b"\r\n").is_ok() {
-            assert!(started.elapsed() < MS(60_000), "the connection stays open");
+            assert!(started.elapsed() < MS(60_000), "the server did not close the connection");
             std::thread::sleep(MS(50));
         }
         assert!(MS(2_000) <= started.elapsed(), "{:?}", started.elapsed());
         let bytes_read = read_until_closed(&mut stalled);
-        assert!(bytes_read < 16 << 20, "all of it was kept: {bytes_read}");
-        // Whoever reads gets it all.
+        assert!(bytes_read < 16 << 20, "the response should be truncated: {bytes_read}");
+        // A client that reads normally receives the whole response.
         let mut reader = connect(addr);
         reader.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
         let bytes_read = read_until_closed(&mut reader);

@@ -8,10 +8,12 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The API of a node that has no shards yet, until this is dropped: the process lives, and all else is refused with the first line of `why`.
+/// Serves a minimal API for a node that has no shards yet, until the returned future is dropped.
+///
+/// `/healthz` succeeds. All other requests fail, with the first line of `reason` as the error message.
 ///
 /// # Errors
-/// The listener cannot be used.
+/// Fails if the listener cannot be made non-blocking or registered with the tokio runtime.
 pub async fn serve_during_startup(
     listener: std::net::TcpListener,
     tls: Option<Arc<wukong_net::tls::Credentials>>,
@@ -27,7 +29,7 @@ pub async fn serve_during_startup(
             "/readyz" => routes::not_ready_response(&reason),
             _ => response::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"msg": reason, "status": 503})),
         };
-        // The next request may be for the real API.
+        // Close the connection, so that the client's next request can reach the full API once it is running.
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         std::future::ready(response)
     };

@@ -1,6 +1,8 @@
-//! Long answers. The memory that one may take is set aside before its call begins, and what it does not need is given back when the
-//! messages are there. They become text as the caller takes it, so that a slow one holds them and little else; when others wait for memory
-//! for long, the slowest loses its connection.
+//! Streams large JSON responses within a shared memory budget.
+//!
+//! A handler reserves memory for the largest possible result before it calls a shard, and releases the surplus when the
+//! result arrives. Elements are serialized as the client reads them, so a slow client holds little more than the result
+//! itself. While other requests are waiting for memory, the connection of the slowest client is closed.
 
 use super::Api;
 use super::conn_limiter::ConnPermit;
@@ -23,57 +25,61 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::limits;
 
 const MIB: usize = 1024 * 1024;
-/// What all answers together may hold, for each processor of the machine.
+/// The memory budget for large responses, per CPU.
 const BYTES_PER_CPU: usize = 256 * MIB;
-/// Machines with more processors have no more than this many times as much.
+/// The maximum number of CPUs that count toward the budget.
 const CPUS_MAX: usize = 32;
-/// Memory is counted in units of so many bytes.
+/// The number of bytes that one semaphore permit represents.
 const BYTES_PER_PERMIT: usize = 1024;
-/// Text is handed on in pieces of about this length; what is shorter is an answer in one piece.
+/// The approximate size of a body chunk. A shorter response is sent without streaming.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A call that may have no more than this does not wait behind long ones: it has memory of its own kind, a quarter as much.
+/// The largest reservation that uses the small pool. That pool has a quarter of the size of the large pool, and ensures
+/// that small responses do not wait for large ones.
 const SMALL_RESPONSE_BYTES_MAX: usize = 2 * MIB;
 
-/// How often a call that waits for memory looks who is slow.
+/// How often a request that is waiting for memory checks for a slow client to evict.
 const EVICTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The memory of all answers.
+/// The memory budget shared by all responses that contain messages or lists.
 pub struct ResponseBudget {
     large: MemoryPool,
     small: MemoryPool,
-    /// How long a call waits for its part. When one does, whoever has been taking an answer for half of that makes room.
+    /// The maximum time to wait for a reservation. While a request waits, a response that has been streaming for half
+    /// of this time may be evicted.
     reserve_timeout: Duration,
 }
 
 struct MemoryPool {
     semaphore: Arc<Semaphore>,
+    /// The responses that are being streamed with memory from this pool, by stream id.
     streams: Arc<Mutex<BTreeMap<u64, ActiveStream>>>,
 }
 
-/// An answer that is longer than a piece, on its way.
+/// A response that is being streamed to a client in chunks.
 struct ActiveStream {
     started_at: Instant,
     owner: ResponseOwner,
     evicted: bool,
 }
 
-/// The connection that takes an answer, as soon as the answer says to whom it goes.
+/// Identifies the connection that a streamed response is written to, so that the connection can be evicted. The
+/// connection task finds this value in the response's extensions and sets it.
 #[derive(Clone, Default)]
 pub struct ResponseOwner(Arc<OnceLock<Weak<ConnPermit>>>);
 
 impl ResponseOwner {
-    /// It is this one.
+    /// Records the connection that the response is written to.
     pub fn set(&self, conn_permit: &Arc<ConnPermit>) {
         let _ = self.0.set(Arc::downgrade(conn_permit));
     }
 }
 
-/// The part of one answer, until it is dropped.
+/// The memory reserved for one response. Dropping the reservation releases the memory.
 pub struct ResponseReservation {
     permit: OwnedSemaphorePermit,
     streams: Arc<Mutex<BTreeMap<u64, ActiveStream>>>,
-    /// Its number among those that are being taken.
+    /// The response's key in `streams`, or `None` if it is not being streamed.
     stream_id: Option<u64>,
 }
 
@@ -93,10 +99,10 @@ impl ResponseBudget {
         Self { large: new_pool(bytes), small: new_pool(bytes / 4), reserve_timeout }
     }
 
-    /// Waits until there is memory for so many bytes.
+    /// Reserves `bytes` of memory, waiting for it if necessary.
     ///
     /// # Errors
-    /// There is none for too long.
+    /// Returns 503 if the memory does not become available within `reserve_timeout`.
     pub async fn reserve(&self, bytes: usize) -> Result<ResponseReservation, HttpError> {
         let permits = u32::try_from(bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX);
         let pool = if bytes <= SMALL_RESPONSE_BYTES_MAX { &self.small } else { &self.large };
@@ -111,7 +117,7 @@ impl ResponseBudget {
                 _ => {
                     return Err(HttpError::with_code(
                         StatusCode::SERVICE_UNAVAILABLE,
-                        "other long answers have all the memory that there is for them; try again in a moment, or ask for less",
+                        "the server is out of memory for responses; retry later or request less data",
                     ));
                 }
             }
@@ -124,8 +130,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemoryPool {
-    /// Ends the connection that has been taking an answer for longest, if that is longer than `slow`. One at a time: what it gives back
-    /// may be enough.
+    /// Closes the connection whose response has been streaming the longest, if that is at least `min_age`. Only one
+    /// connection is evicted at a time, because the memory that it releases may be enough.
     fn evict_slowest(&self, min_age: Duration) {
         let mut streams = lock(&self.streams);
         if let Some(slowest) = streams.values_mut().min_by_key(|stream| stream.started_at)
@@ -140,13 +146,13 @@ impl MemoryPool {
 }
 
 impl ResponseReservation {
-    /// The answer has so many bytes: the rest is for others.
+    /// Reduces the reservation to at most `bytes` and releases the surplus.
     pub fn shrink_to(&mut self, bytes: usize) {
         let surplus = self.permit.num_permits().saturating_sub(bytes.div_ceil(BYTES_PER_PERMIT));
         drop(self.permit.split(surplus));
     }
 
-    /// Somebody begins to take the answer.
+    /// Registers the response as being streamed, which makes it a candidate for eviction.
     fn start_stream(&mut self) -> ResponseOwner {
         let (mut streams, owner) = (lock(&self.streams), ResponseOwner::default());
         let stream_id = streams.last_key_value().map_or(0, |(last_id, _)| last_id + 1);
@@ -164,7 +170,8 @@ impl Drop for ResponseReservation {
     }
 }
 
-/// Asks the core for messages, as soon as there is memory for them.
+/// Reserves memory for the largest possible result of `request`, calls the shard, and shrinks the reservation to the
+/// actual size of the result.
 pub async fn call_with_reservation(
     api: &Api,
     request: ApiRequest,
@@ -177,12 +184,14 @@ pub async fn call_with_reservation(
 
 type EncodeResult = Result<Vec<u8>, serde_json::Error>;
 
-/// The text of one element of a list.
+/// Serializes one list element to JSON.
 pub fn encode<T: Serialize>(value: &T) -> EncodeResult {
     serde_json::to_vec(value)
 }
 
-/// An answer that is `head`, the elements with commas between them, and `tail`.
+/// Builds a JSON response from `prefix`, the comma-separated `elements` and `suffix`.
+///
+/// A short response is serialized at once. A long one is streamed, and holds `reservation` until its body is dropped.
 pub fn json_list(
     prefix: impl Into<Vec<u8>>,
     elements: impl Iterator<Item = EncodeResult> + Send + 'static,
@@ -204,18 +213,19 @@ pub fn json_list(
     }
 }
 
+/// A response body that serializes list elements on demand.
 struct ListBody {
-    /// Text that was not handed on yet.
+    /// Serialized bytes that have not been sent yet.
     buffer: Vec<u8>,
     is_first: bool,
-    /// None are left: the tail is written.
+    /// The remaining elements, or `None` after the suffix has been written.
     elements: Option<Box<dyn Iterator<Item = EncodeResult> + Send>>,
     suffix: &'static str,
     reservation: ResponseReservation,
 }
 
 impl ListBody {
-    /// The next piece of text; empty after the last one.
+    /// Returns the next chunk of the body, or an empty chunk at the end.
     fn next_chunk(&mut self) -> EncodeResult {
         let mut chunk = std::mem::take(&mut self.buffer);
         while chunk.len() < CHUNK_BYTES
@@ -282,7 +292,7 @@ mod tests {
             let text = "x".repeat(CHUNK_BYTES);
             let reservation = budget.reserve(4 * MIB).await.unwrap();
             let slow_response = json_list("[", (0..9).map(move |_| encode(&text)), "]", reservation);
-            slow_response.extensions().get::<ResponseOwner>().expect("it is long").set(&conn_permit);
+            slow_response.extensions().get::<ResponseOwner>().expect("should be streamed").set(&conn_permit);
             let slow_client = async {
                 conn_permit.wait_for_eviction().await;
                 drop(slow_response);
@@ -299,12 +309,12 @@ mod tests {
             let budget = ResponseBudget::new(4 * MIB, Duration::from_millis(50));
             let mut first = budget.reserve(4 * MIB).await.unwrap();
             let error = budget.reserve(SMALL_RESPONSE_BYTES_MAX + 1).await.err().unwrap();
-            assert!(budget.reserve(SMALL_RESPONSE_BYTES_MAX / 2).await.is_ok(), "a short one does not wait");
+            assert!(budget.reserve(SMALL_RESPONSE_BYTES_MAX / 2).await.is_ok(), "small responses must not wait");
             assert_eq!(error.code, StatusCode::SERVICE_UNAVAILABLE);
             first.shrink_to(MIB);
             let second = budget.reserve(3 * MIB).await.unwrap();
             assert!(budget.reserve(SMALL_RESPONSE_BYTES_MAX + 1).await.is_err());
-            // Whoever takes slowly keeps their own part, and no other.
+            // A response that has not been read yet keeps its own reservation, but no other memory.
             let text = "x".repeat(CHUNK_BYTES);
             let response = json_list("[", (0..9).map(move |_| encode(&text)), "]", first);
             drop(second);

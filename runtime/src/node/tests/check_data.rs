@@ -1,4 +1,5 @@
-//! `check-data` on the directory of a node that served: what is whole passes, and whatever is taken away or altered is told.
+//! Tests of `check-data` on the directory of a real node: intact data passes, and removed or modified rows are
+//! reported.
 
 use super::{TempDir, block_on, config, exchange_messages, start};
 use crate::node::{NodeConfig, ShutdownOutcome};
@@ -9,7 +10,7 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::table;
 use wukong_storage::check_data;
 
-/// Some messages of three people, two channels for each, and a clean stop.
+/// Runs a node on which three users exchange messages in three channels, then shuts it down cleanly.
 fn populate(dir: &Path) {
     let node = start(NodeConfig { record_dir: None, ..config(dir, 2) });
     let addrs = node.listen_addrs;
@@ -25,7 +26,7 @@ fn find_problems(dir: &Path) -> Vec<String> {
     report.problems
 }
 
-/// Opens the database behind everybody's back.
+/// Opens the database directly with RocksDB, bypassing the storage layer, and applies `change`.
 fn with_raw_db(dir: &Path, change: impl FnOnce(&DB)) {
     let names = Family::ALL.map(Family::name);
     let db = DB::open_cf(&Options::default(), dir.join("data/db"), names).unwrap();
@@ -33,7 +34,7 @@ fn with_raw_db(dir: &Path, change: impl FnOnce(&DB)) {
     db.flush_wal(true).unwrap();
 }
 
-/// The keys of a family, or of one table of it.
+/// Returns the keys of a column family, or only those of `table` if it is given.
 fn keys(db: &DB, family: Family, table: Option<u8>) -> Vec<Box<[u8]>> {
     let rows = db.iterator_cf(db.cf_handle(family.name()).unwrap(), IteratorMode::Start);
     let keys = rows.map(|row| row.unwrap().0);
@@ -44,28 +45,28 @@ fn remove(db: &DB, family: Family, key: &[u8]) {
     db.delete_cf(db.cf_handle(family.name()).unwrap(), key).unwrap();
 }
 
-/// A kind of damage, and words of what is told about it.
+/// A case name, a function that corrupts the database, and text fragments that the report must contain.
 type CorruptionCase = (&'static str, fn(&DB), &'static [&'static str]);
 
 const CORRUPTION_CASES: &[CorruptionCase] = &[
-    ("nothing", |_| {}, &[]),
+    ("no corruption", |_| {}, &[]),
     (
-        "a message in the middle",
+        "missing middle message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[9]),
         &["messages 10 to 10 are missing", "is not there"],
     ),
     (
-        "the first message",
+        "missing first message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[0]),
         &["messages 1 to 1 are missing", "is not there"],
     ),
     (
-        "the last message",
+        "missing last message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[19]),
         &["message 20 of the log", "is not there"],
     ),
     (
-        "a bit of a message",
+        "flipped bit in a message",
         |db| {
             let log = db.cf_handle(Family::Log.name()).unwrap();
             let key = &keys(db, Family::Log, None)[4];
@@ -76,27 +77,27 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
         &["the checksum or format of message 5 is wrong"],
     ),
     (
-        "the place of a message id",
+        "missing message ID row",
         |db| remove(db, Family::Index, &keys(db, Family::Index, Some(table::MESSAGE_ID))[3]),
         &["cannot be found by its id"],
     ),
     (
-        "a dedup row",
+        "missing dedup row",
         |db| remove(db, Family::Index, &keys(db, Family::Index, Some(table::DEDUP))[3]),
         &["has no dedup row"],
     ),
     (
-        "the head of a channel",
+        "missing channel head",
         |db| remove(db, Family::Raft, &keys(db, Family::Raft, Some(table::HEAD))[0]),
         &["log:", "no channel has this number"],
     ),
     (
-        "an entry of a slot",
+        "missing slot log entry",
         |db| remove(db, Family::Raft, &keys(db, Family::Raft, Some(table::ENTRY))[0]),
         &["its first entry is"],
     ),
     (
-        "a bit of a membership",
+        "flipped bit in a membership row",
         |db| {
             let meta = db.cf_handle(Family::Meta.name()).unwrap();
             let key = &keys(db, Family::Meta, Some(table::MEMBERSHIP))[0];
@@ -124,7 +125,7 @@ fn intact_data_passes_and_each_corruption_is_reported() {
     assert_eq!((report.rows["messages"], report.rows["channels"], report.rows["logs"]), (60, 3, 3), "{report:?}");
     assert_eq!((report.rows["message ids"], report.rows["dedup rows"]), (60, 60));
     for (name, corrupt, expected) in CORRUPTION_CASES {
-        let dir = TempDir::new("check-damaged");
+        let dir = TempDir::new("check-corrupt");
         copy_dir(&intact.0, &dir.0);
         with_raw_db(&dir.0, corrupt);
         let problems = find_problems(&dir.0);
@@ -135,11 +136,11 @@ fn intact_data_passes_and_each_corruption_is_reported() {
             );
         }
         assert_eq!(problems.is_empty(), expected.is_empty(), "{name}: {problems:#?}");
-        assert_eq!(find_problems(&dir.0), problems, "{name}: a check changes nothing");
+        assert_eq!(find_problems(&dir.0), problems, "{name}: the check must be read-only");
     }
 }
 
-/// What the disk itself altered: RocksDB's own checksum of the block tells.
+/// RocksDB's block checksum detects corruption at the disk level.
 #[test]
 fn flipped_byte_in_sst_file_is_reported() {
     let dir = TempDir::new("check-flipped");
@@ -153,7 +154,7 @@ fn flipped_byte_in_sst_file_is_reported() {
         let bytes = fs::read(path).unwrap();
         path.extension().is_some_and(|e| e == "sst") && bytes.windows(3).any(|w| w == b"log")
     };
-    let sst = files.into_iter().find(is_log_sst).expect("a table of the log");
+    let sst = files.into_iter().find(is_log_sst).expect("an SST file of the log column family");
     let mut bytes = fs::read(&sst).unwrap();
     bytes[40] ^= 1;
     fs::write(&sst, bytes).unwrap();
@@ -167,5 +168,5 @@ fn directory_without_data_is_rejected() {
     fs::create_dir_all(&dir.0).unwrap();
     let error = check_data(&dir.0, &mut |_| {}).map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("holds no data"), "{error}");
-    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "and nothing is made in it");
+    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "the check must not create files");
 }

@@ -1,54 +1,60 @@
-//! Whether a request may be the work of a web page that a stranger made.
+//! Protection of the HTTP API against cross-origin requests and DNS rebinding.
 //!
-//! A browser sends requests to this machine and to its network for any page that it shows. Without a manager token nothing else would
-//! keep such a page from reading and sending messages. Two signs tell it from a back end: the browser names the page's origin, and,
-//! where a stranger's own name was pointed at this server to make both one site, the server is called by that name.
+//! Any web page can make a browser send requests to localhost and to the local network. Without a manager token,
+//! nothing else stops such a page from reading and sending messages. Two headers distinguish these requests from those
+//! of a backend. The browser sends the page's origin in `Origin`. In a DNS rebinding attack, the attacker's domain
+//! resolves to this server so that the request looks same-origin, but `Host` then contains that domain.
 
 use super::{Host, Origin, Origins};
 use std::fmt;
 
-/// Bytes of a stranger's text that are repeated.
+/// Maximum number of characters of an untrusted header that an error message repeats.
 const ECHO_CHARS_MAX: usize = 100;
 
-/// Stands for a header that is no text: it is no host, and no origin.
+/// Placeholder for a header value that is not valid text. It parses neither as a host nor as an origin.
 pub const INVALID_HEADER: &str = "?";
 
-/// What a request says of where it comes from.
+/// The request headers that show where a request comes from.
 #[derive(Clone, Debug, Default)]
 pub struct OriginHeaders<'a> {
-    /// How the server was called: `Host`, and the authority of an absolute URI.
+    /// The names by which the request addresses the server: the `Host` headers and the authority of an absolute URI.
     pub hosts: Vec<&'a str>,
-    /// `Origin`; browsers send it with everything but plain GETs.
+    /// The `Origin` headers. Browsers send one with every request except a plain GET.
     pub origins: Vec<&'a str>,
-    /// `Sec-Fetch-Site: cross-site`, which browsers also send with images and forms.
+    /// Whether the request has `Sec-Fetch-Site: cross-site`, which browsers also send for images and forms.
     pub cross_site: bool,
 }
 
-/// Who is served while there is no manager token.
+/// The origins and host names that may use the HTTP API when no manager token is configured.
 #[derive(Clone, Debug, Default)]
 pub struct CrossOriginPolicy {
+    /// The allowed origins, in addition to loopback origins and origins on the requested host.
     pub origins: Origins,
-    /// Names that belong to this server.
+    /// The public DNS names that belong to this server. IP addresses and private names are always allowed.
     pub hosts: Vec<Host>,
 }
 
-/// Why a request is refused. `Display` says what to set.
+/// The reason why a request was rejected. The `Display` text says which flag to set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrossOriginError {
-    /// The server was called by a name that may be anybody's.
+    /// The request addresses the server by an invalid name, or by a public DNS name that is not allowed. Holds the
+    /// name.
     Host(String),
-    /// A page of another origin.
+    /// The request comes from a web page whose origin is not allowed. Holds the origin.
     Origin(String),
-    /// A page that does not say which.
+    /// The request comes from a web page whose origin is missing, `null` or invalid.
     OpaqueOrigin,
 }
 
 impl CrossOriginPolicy {
+    /// Checks that a request comes from a backend or from an allowed web page.
+    ///
     /// # Errors
-    /// The request may come from a stranger's page.
+    ///
+    /// Returns an error if the request may come from an untrusted web page.
     pub fn check(&self, headers: &OriginHeaders<'_>) -> Result<(), CrossOriginError> {
         let mut hosts = Vec::with_capacity(1);
-        // An empty name is none: clients without one must say so (RFC 9112, 3.2), and browsers always have one.
+        // Ignore an empty host. Clients send one if the target has no authority (RFC 9112, 3.2), but browsers never do.
         for text in headers.hosts.iter().filter(|text| !text.is_empty()) {
             match Host::parse_with_port(text) {
                 Some((host, _)) if !host.is_public_dns_name() || self.hosts.contains(&host) => hosts.push(host),
@@ -81,17 +87,17 @@ impl fmt::Display for CrossOriginError {
         match self {
             Self::Host(name) => write!(
                 f,
-                "while there is no manager token, this server does not answer to the name {name:?}, which a stranger could own: call \
-                 it by its address, name it with --allowed-hosts, or set --manager-token"
+                "host name {name:?} is not allowed without a manager token, to prevent DNS rebinding: connect by IP \
+                 address, add the name to --allowed-hosts, or set --manager-token"
             ),
             Self::Origin(origin) => write!(
                 f,
-                "while there is no manager token, pages of {origin} may not use this API: if they are yours, set --allowed-origins \
+                "origin {origin} is not allowed without a manager token: if you trust it, set --allowed-origins \
                  {origin}, or set --manager-token"
             ),
             Self::OpaqueOrigin => f.write_str(
-                "while there is no manager token, web pages of other sites may not use this API: set --manager-token, or \
-                 --allowed-origins for pages that say where they are from",
+                "cross-site requests without a valid Origin header are not allowed without a manager token: set \
+                 --manager-token, or send an Origin that is listed in --allowed-origins",
             ),
         }
     }
@@ -139,7 +145,7 @@ mod tests {
             (&["127.0.0.1:5001"], &["http://localhost", "https://evil.example"], origin("https://evil.example")),
             (&["127.0.0.1:5001"], &["http://localhost.evil.example"], origin("http://localhost.evil.example")),
             (&[], &["https://evil.example"], origin("https://evil.example")),
-            // The stranger's name points here: both names are the same.
+            // DNS rebinding: the attacker's domain resolves to this server, so the host matches the origin.
             (&["evil.example:5001"], &["http://evil.example:5001"], host("evil.example:5001")),
             (&["evil.example:5001"], &[], host("evil.example:5001")),
             (&["127.0.0.1", "evil.example"], &[], host("evil.example")),
@@ -154,7 +160,7 @@ mod tests {
         let image = OriginHeaders { cross_site: true, ..headers(&["127.0.0.1:5001"], &[]) };
         assert_eq!(policy.check(&image), Err(CrossOriginError::OpaqueOrigin));
         let local = OriginHeaders { cross_site: true, ..headers(&["127.0.0.1:5001"], &["http://localhost:3000"]) };
-        assert_eq!(policy.check(&local), Ok(()), "localhost and 127.0.0.1 are two sites, and one machine");
+        assert_eq!(policy.check(&local), Ok(()), "a loopback origin must be allowed even if it is cross-site");
     }
 
     #[test]
@@ -169,7 +175,7 @@ mod tests {
         }
         let long = "x.".repeat(5_000);
         let Err(CrossOriginError::Host(message)) = CrossOriginPolicy::default().check(&headers(&[&long], &[])) else {
-            panic!("served")
+            panic!("an overlong host name must be rejected")
         };
         assert_eq!(message.len(), ECHO_CHARS_MAX);
     }

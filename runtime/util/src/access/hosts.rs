@@ -1,23 +1,26 @@
-//! Names and addresses of machines, as they stand in URLs and in the headers `Host` and `Origin`.
+//! Parsing and classification of host names and IP addresses, as they appear in URLs and in the `Host` and `Origin`
+//! headers.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
-/// Longer names do not exist in DNS.
+/// Maximum length of a DNS name, in bytes.
 const NAME_MAX: usize = 253;
-/// Ends of names that public DNS gives to nobody.
+/// Top-level domains that cannot be registered in public DNS.
 const PRIVATE_TLDS: [&str; 3] = ["local", "internal", "localhost"];
 
-/// A machine. Names are lower case and do not end with a dot.
+/// A normalized host name or IP address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
+    /// An IP address. An IPv4-mapped IPv6 address is stored as IPv4.
     Address(IpAddr),
+    /// A DNS name in lowercase, without a trailing dot.
     Name(String),
 }
 
 impl Host {
-    /// Reads `host` or `host:port`; an address of IPv6 stands in brackets. None: it is neither.
+    /// Parses `host` or `host:port`. An IPv6 address must be in brackets. Returns `None` if the text is invalid.
     #[must_use]
     pub fn parse_with_port(text: &str) -> Option<(Self, Option<u16>)> {
         if let Some(rest) = text.strip_prefix('[') {
@@ -34,13 +37,14 @@ impl Host {
         if let Ok(address) = name.parse::<IpAddr>() {
             return Some(Self::Address(address.to_canonical()));
         }
-        // Underscores are no part of host names, but of the names of containers.
+        // Underscores are not valid in host names, but container names often have them.
         let is_valid_label =
             |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
         (name.len() <= NAME_MAX && name.split('.').all(is_valid_label)).then(|| Self::Name(name.to_ascii_lowercase()))
     }
 
-    /// The host of what operators write for `external.*`: `host`, `host:port`, or a URL.
+    /// Extracts the host from the value of an `external.*` setting, which is `host`, `host:port` or a URL. Returns
+    /// `None` if there is no valid host.
     #[must_use]
     pub fn from_address(text: &str) -> Option<Self> {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
@@ -49,31 +53,34 @@ impl Host {
         bare_ip.or_else(|| Self::parse_with_port(authority).map(|(host, _)| host))
     }
 
-    /// Only programs of the same machine are there.
+    /// Returns `true` if the host refers to the local machine.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         match self {
-            // Browsers take 0.0.0.0, which development servers print, for this machine.
+            // Development servers often print 0.0.0.0 as their address, and browsers treat it as the local machine.
             Self::Address(ip) => ip.is_loopback() || ip.is_unspecified(),
             Self::Name(name) => name.rsplit('.').next() == Some("localhost"),
         }
     }
 
-    /// Whoever owns a name in public DNS can point it at any address, also at one that only the victim's browser reaches, and
-    /// the browser then takes this server for a part of the stranger's site.
+    /// Returns `true` if the host is a name that could be registered in public DNS.
+    ///
+    /// Such a name can be used for DNS rebinding. Its owner can point it at any address, including one that only the
+    /// victim's browser can reach. The browser then treats this server as part of the attacker's site.
     #[must_use]
     pub fn is_public_dns_name(&self) -> bool {
         match self {
             Self::Address(_) => false,
             Self::Name(name) => name.rsplit_once('.').is_some_and(|(_, tld)| {
-                // 127.1 is an address too, in a short form.
+                // A numeric last label means an abbreviated IP address, such as 127.1.
                 !PRIVATE_TLDS.contains(&tld) && !tld.bytes().all(|b| b.is_ascii_digit())
             }),
         }
     }
 }
 
-/// The port behind a host, with its colon.
+/// Parses the `:port` suffix after a host. Returns `Some(None)` if there is no port, and `None` if the suffix is
+/// invalid.
 fn parse_port(text: &str) -> Option<Option<u16>> {
     match text.strip_prefix(':') {
         None => text.is_empty().then_some(None),
@@ -86,17 +93,17 @@ fn parse_port(text: &str) -> Option<Option<u16>> {
 impl FromStr for Host {
     type Err = String;
 
-    /// A name or an address of the configuration.
+    /// Parses a host name or IP address from the configuration. A port is accepted and ignored.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let hint = match text {
             _ if text.contains("://") => "leave out the scheme and the path",
-            _ if text.contains('*') => "name each host, or set a manager token: then every name is served",
-            _ => "give one like im.example.com",
+            _ if text.contains('*') => "list each host explicitly, or set a manager token to allow all host names",
+            _ => "expected a name such as im.example.com",
         };
         Self::from_address(text)
             .filter(|_| !text.contains("://") && !text.contains(['/', '?', '#']))
-            .ok_or_else(|| format!("\"{text}\" is not the name of a host; {hint}"))
+            .ok_or_else(|| format!("\"{text}\" is not a valid host name; {hint}"))
     }
 }
 

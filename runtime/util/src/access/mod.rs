@@ -1,5 +1,4 @@
-//! Who may come in, as far as the operator says it: proxies whose word counts on where a client is, web pages by their origin, and the
-//! names by which this server is called.
+//! Access rules that the operator configures: trusted proxies, allowed web origins and allowed host names.
 
 mod cross_origin;
 mod hosts;
@@ -11,18 +10,22 @@ pub use hosts::Host;
 pub use origins::{Origin, Origins};
 pub use proxies::{Subnet, TrustedProxies};
 
-/// Headers that tell of a proxy. One on this machine speaks for people who are not.
+/// HTTP headers that show that a request came through a proxy.
+///
+/// A proxy on the same host forwards requests from remote clients, so a request with one of these headers must not be
+/// treated as local.
 pub const PROXY_HEADERS: [&str; 6] =
     ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "via"];
 
-/// What the operator chose.
+/// The access rules from the server configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessConfig {
-    /// Whose word on a client's address is believed.
+    /// The proxies that are trusted to report a client's IP address.
     pub proxies: TrustedProxies,
-    /// Web pages (`https://chat.example.com`) that may use the HTTP API without a manager token, and, when there is any, the only ones
-    /// that may open a WebSocket.
+    /// The origins, such as `https://chat.example.com`, that may use the HTTP API without a manager token. If the list
+    /// is not empty, only these origins may open a WebSocket.
     pub allowed_origins: Origins,
-    /// Names by which the HTTP API may be called without a manager token, beside those of `external.*`.
+    /// The host names under which the HTTP API may be called without a manager token, in addition to those in
+    /// `external.*`.
     pub allowed_hosts: Vec<Host>,
 }

@@ -1,20 +1,23 @@
-//! Origins of web pages: the scheme, the host and the port from which a browser loaded them, as it says in the header `Origin`.
+//! Parsing and comparison of web origins. An origin is the scheme, host and port from which a browser loaded a page, as
+//! sent in the `Origin` header.
 
 use super::Host;
 use std::fmt;
 use std::str::FromStr;
 
-/// Where a web page comes from.
+/// A normalized web origin, such as `https://chat.example.com`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     scheme: String,
     host: Host,
-    /// None: the scheme's own.
+    /// The port, or `None` for the default port of the scheme.
     port: Option<u16>,
 }
 
 impl Origin {
-    /// Reads what a browser says. None: it is no origin, or `null`, which browsers say of pages that hide theirs.
+    /// Parses the value of an `Origin` header.
+    ///
+    /// Returns `None` if the value is invalid or is `null`, which browsers send for pages with an opaque origin.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://")?;
@@ -32,6 +35,7 @@ impl Origin {
         Some(Self { scheme, host, port: port.filter(|port| Some(*port) != default_port) })
     }
 
+    /// Returns the host of the origin, without the port.
     #[must_use]
     pub fn host(&self) -> &Host {
         &self.host
@@ -41,17 +45,18 @@ impl Origin {
 impl FromStr for Origin {
     type Err = String;
 
-    /// An origin of the configuration. A slash at its end, as it is copied from a browser, does no harm.
+    /// Parses an origin from the configuration. A trailing slash is accepted, because URLs copied from a browser have
+    /// one.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let hint = match text {
-            _ if text.contains('*') => "name each origin; --manager-token protects the HTTP API from all pages",
-            "null" => "any page can hide its origin so; serve yours from a host of its own",
-            _ if !text.contains("://") => "it lacks the scheme, like https://chat.example.com",
-            _ => "give the scheme, the host and the port only, like https://chat.example.com",
+            _ if text.contains('*') => "list each origin, or set --manager-token to protect the API from all pages",
+            "null" => "any page can hide its origin as null; serve your page from its own host",
+            _ if !text.contains("://") => "the scheme is missing; expected an origin such as https://chat.example.com",
+            _ => "expected only a scheme, host and port, such as https://chat.example.com",
         };
         Self::parse(text.strip_suffix('/').unwrap_or(text))
-            .ok_or_else(|| format!("\"{text}\" is not the origin of a web page; {hint}"))
+            .ok_or_else(|| format!("\"{text}\" is not a valid origin; {hint}"))
     }
 }
 
@@ -62,12 +67,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The origins that the operator listed.
+/// The list of allowed origins from the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins(pub Vec<Origin>);
 
 impl Origins {
-    /// Whether the page that a browser names is listed.
+    /// Returns `true` if the value of an `Origin` header is in the list.
     #[must_use]
     pub fn allows(&self, header: &str) -> bool {
         Origin::parse(header).is_some_and(|origin| self.0.contains(&origin))
@@ -131,12 +136,12 @@ mod tests {
         assert!(listed.allows("https://chat.example.com") && listed.allows("http://10.0.0.1:8080"));
         assert!(!listed.allows("http://10.0.0.1") && !listed.allows("null") && !listed.allows(""));
         for (invalid, hint) in [
-            ("chat.example.com", "lacks the scheme"),
-            ("*", "name each origin"),
-            ("https://*.example.com", "name each origin"),
+            ("chat.example.com", "scheme is missing"),
+            ("*", "list each origin"),
+            ("https://*.example.com", "list each origin"),
             ("null", "hide"),
-            ("https://chat.example.com/app", "the port only"),
-            ("", "lacks the scheme"),
+            ("https://chat.example.com/app", "only a scheme, host and port"),
+            ("", "scheme is missing"),
         ] {
             let error = invalid.parse::<Origin>().unwrap_err();
             assert!(error.contains(hint), "{error}");

@@ -1,10 +1,11 @@
-//! Proxies whose word on a client's address is believed.
+//! The proxies that are trusted to report a client's IP address, and the subnets that describe them.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Addresses that share their first bits, like `10.0.0.0/8`; a single address is one of its own.
+/// An IP subnet in CIDR notation, such as `10.0.0.0/8`. An address without a prefix length is a subnet of only that
+/// address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subnet {
     base: IpAddr,
@@ -12,6 +13,7 @@ pub struct Subnet {
 }
 
 impl Subnet {
+    /// Returns `true` if `ip` is in the subnet. An IPv4-mapped IPv6 address is treated as IPv4.
     #[must_use]
     pub fn contains(self, ip: IpAddr) -> bool {
         let same_prefix =
@@ -28,7 +30,7 @@ impl FromStr for Subnet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let error = || format!("\"{text}\" is no address and no subnet; give one like 10.0.0.7 or 10.0.0.0/8");
+        let error = || format!("\"{text}\" is not a valid IP address or subnet, such as 10.0.0.7 or 10.0.0.0/8");
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let base = address.trim().parse::<IpAddr>().map_err(|_| error())?.to_canonical();
         let width = if base.is_ipv4() { 32 } else { 128 };
@@ -43,11 +45,15 @@ impl fmt::Display for Subnet {
     }
 }
 
-/// Whose word counts: what the operator listed, else whoever stands where proxies stand, on this machine or in a private network.
+/// The subnets of trusted proxies.
+///
+/// `None`, the default, trusts loopback, private and link-local addresses, where proxies usually run. An empty list
+/// trusts no address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrustedProxies(pub Option<Vec<Subnet>>);
 
 impl TrustedProxies {
+    /// Returns `true` if a proxy at `ip` is trusted to report the client's address.
     #[must_use]
     pub fn trusts(&self, ip: IpAddr) -> bool {
         match &self.0 {
@@ -96,6 +102,6 @@ mod tests {
         }
         let listed = TrustedProxies(Some(vec!["203.0.113.0/24".parse().unwrap()]));
         assert!(listed.trusts(ip("203.0.113.9")) && !listed.trusts(ip("127.0.0.1")));
-        assert!(!TrustedProxies(Some(Vec::new())).trusts(ip("127.0.0.1")), "an empty list trusts nobody");
+        assert!(!TrustedProxies(Some(Vec::new())).trusts(ip("127.0.0.1")), "an empty list must trust no address");
     }
 }

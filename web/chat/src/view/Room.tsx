@@ -1,3 +1,5 @@
+// The open conversation: header, message list and composer.
+
 import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Chat } from "../chat";
 import type { Conversation, Message } from "../conversation";
@@ -15,7 +17,12 @@ interface Props {
   conversation: Conversation;
 }
 
-export function Room(props: Props) {
+interface RoomProps extends Props {
+  /** Opens a second window for the user `uid`. */
+  onOpenWindow: (uid: string) => void;
+}
+
+export function Room(props: RoomProps) {
   const { chat, conversation } = props;
   const { messages, hasOlder } = conversation;
   const typing = [...conversation.typing.keys()];
@@ -26,7 +33,9 @@ export function Room(props: Props) {
       <ErrorBanner {...props} />
       <div class="log" role="log" aria-label="Messages" tabIndex={0} ref={log}>
         <div>
-          {hasOlder && <button onClick={() => chat.run(() => chat.loadOlder(conversation))}>Load older messages</button>}
+          {hasOlder && (
+            <button onClick={() => chat.run(() => chat.loadOlder(conversation))}>Load older messages</button>
+          )}
           {messages.length === 0 && <p class="empty">No messages yet. Say hello!</p>}
           {messages.map((message) => (
             <Bubble key={message} {...props} message={message} />
@@ -41,11 +50,8 @@ export function Room(props: Props) {
   );
 }
 
-function Header({ chat, conversation }: Props) {
+function Header({ chat, conversation, onOpenWindow }: RoomProps) {
   const { name, isGroup, members } = conversation;
-  // In a window and not a tab, so that both people are in sight.
-  const openOther = () =>
-    open(`?${new URLSearchParams({ uid: name, to: chat.uid })}`, "", "noopener,width=480,height=720");
   return (
     <header>
       <IconButton icon="back" label="All conversations" onClick={() => chat.run(() => (chat.current = undefined))} />
@@ -62,7 +68,7 @@ function Header({ chat, conversation }: Props) {
           onName={(uid) => chat.run(() => chat.addMember(conversation, uid))}
         />
       ) : (
-        <button class="open-window" onClick={openOther}>
+        <button class="open-window" onClick={() => onOpenWindow(name)}>
           Open {name}'s window
         </button>
       )}
@@ -107,7 +113,7 @@ function Bubble(props: Props & { message: Message }) {
 function Content({ payload, from }: Message) {
   if (payload.type === TEXT) return <p dir="auto">{payload.content}</p>;
   if (payload.url.startsWith("data:image/")) return <img src={payload.url} alt={`Sent by ${from}`} />;
-  // To load it would tell its sender where we are.
+  // Do not load external images: the request would reveal the user's IP address to the sender.
   return <p>External image: {payload.url}</p>;
 }
 

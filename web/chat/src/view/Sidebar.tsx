@@ -1,3 +1,5 @@
+// The sidebar: the current user, the connection status and the list of conversations.
+
 import type { Chat } from "../chat";
 import { type Conversation, parseChannelName } from "../conversation";
 import { TEXT } from "../payload";

@@ -1,8 +1,13 @@
-// Small things that several views use.
+// Small components shared by the views.
 
-/** What a uid may be, and what names a person or a group. */
+/** Validation attributes for an input that takes a uid. */
 export const UID_RULE = { pattern: "[^@#& ]+", title: "Must not contain spaces, @, # or &", maxLength: 64 };
-export const CHANNEL_RULE = { ...UID_RULE, pattern: `#?${UID_RULE.pattern}`, title: `${UID_RULE.title}, except for a leading # for a group` };
+/** Validation attributes for an input that takes a uid or a #group. */
+export const CHANNEL_RULE = {
+  ...UID_RULE,
+  pattern: `#?${UID_RULE.pattern}`,
+  title: `${UID_RULE.title}, except for a leading # for a group`,
+};
 
 const ICONS = {
   back: "M15 5l-7 7 7 7",
@@ -38,8 +43,13 @@ export function Avatar({ name }: { name: string }) {
   );
 }
 
-/** One field for a name, and its button. */
-export function NameForm(props: { label: string; action: string; rule: typeof UID_RULE; onName: (name: string) => void }) {
+/** A form with one input for a uid or group name, and a submit button. */
+export function NameForm(props: {
+  label: string;
+  action: string;
+  rule: typeof UID_RULE;
+  onName: (name: string) => void;
+}) {
   function submit(event: SubmitEvent) {
     event.preventDefault();
     const form = event.target as HTMLFormElement;

@@ -1,12 +1,19 @@
-// All channels, one of them, and the view that reads like a messenger.
+// The Channels page, the channel details page and the Messages page.
 
 import { useGet } from "../api";
 import { MessageHistory } from "../history";
 import { channelName, number, typeName } from "../format";
 import { t } from "../i18n";
-import { type Channel, type ChannelInfo, type ListedChannel, channelKey, participants, canonicalChannel } from "../model";
+import {
+  type Channel,
+  type ChannelInfo,
+  type ListedChannel,
+  canonicalChannel,
+  channelKey,
+  participants,
+} from "../model";
 import { type PageProps, go, href } from "../route";
-import { InlineForm, Badge, Card, ChannelLink, FlagBadges, Heading, Loaded, Note, Paged, UserLink, Table } from "../ui";
+import { Badge, Card, ChannelLink, FlagBadges, Heading, InlineForm, Loaded, Note, Paged, Table, UserLink } from "../ui";
 
 const channelFromQuery = (query: PageProps["query"]): Channel => ({
   channel_id: query.channel_id ?? "",
@@ -68,7 +75,17 @@ const UidList = ({ uids }: { uids: string[] }) =>
     <Note>{t("None")}</Note>
   );
 
-function UidListCard({ title, count, path, channel }: { title: string; count: number; path: string; channel: Channel }) {
+function UidListCard({
+  title,
+  count,
+  path,
+  channel,
+}: {
+  title: string;
+  count: number;
+  path: string;
+  channel: Channel;
+}) {
   return (
     <Card title={title} tools={<Badge>{number(count)}</Badge>}>
       <Paged<{ uid: string }> path={path} query={channel}>
@@ -78,7 +95,7 @@ function UidListCard({ title, count, path, channel }: { title: string; count: nu
   );
 }
 
-/** Who may not write to a channel or a person, and who alone may. */
+/** Shows the deny list and the allow list of a channel or user. */
 export function AccessLists({ channel, info }: { channel: Channel; info: ChannelInfo }) {
   return (
     <>
@@ -135,7 +152,9 @@ export function Messages({ query }: PageProps) {
     <a
       href={href("messages", { uid, ...channelKey(channel) })}
       aria-current={
-        channel.channel_id === selected.channel_id && channel.channel_type === selected.channel_type ? "true" : undefined
+        channel.channel_id === selected.channel_id && channel.channel_type === selected.channel_type
+          ? "true"
+          : undefined
       }
     >
       {channelName(channel)} <small>{typeName(channel.channel_type)}</small>
@@ -144,7 +163,12 @@ export function Messages({ query }: PageProps) {
   return (
     <>
       <Heading title={t("Messages")}>
-        <InlineForm label={t("Filter by UID")} button={t("Filter")} value={uid} onSubmit={(uid) => go("messages", { uid })} />
+        <InlineForm
+          label={t("Filter by UID")}
+          button={t("Filter")}
+          value={uid}
+          onSubmit={(uid) => go("messages", { uid })}
+        />
       </Heading>
       <div class="split">
         <Card title={t("Conversations")}>

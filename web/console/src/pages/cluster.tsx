@@ -1,11 +1,11 @@
-// Nodes and slots: who leads, what moves, what is behind.
+// The Cluster page: nodes, slot leaders, leadership transfers and lagging replicas.
 
 import { useState } from "preact/hooks";
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { number } from "../format";
 import { t } from "../i18n";
 import type { ClusterStatus } from "../model";
-import { Action, Badge, Banner, Card, Properties, Heading, Loaded, Note, Table } from "../ui";
+import { Action, Badge, Banner, Card, Heading, Loaded, Note, Properties, Table } from "../ui";
 
 interface Slot {
   id: number;
@@ -28,7 +28,8 @@ const STATES: Record<string, string> = {
   unreachable: t("unreachable"),
 };
 
-const colorClass = ({ nodes }: ClusterStatus, node: number) => `node-${nodes.findIndex(({ id }) => id === node) % COLORS}`;
+const colorClass = ({ nodes }: ClusterStatus, node: number) =>
+  `node-${nodes.findIndex(({ id }) => id === node) % COLORS}`;
 
 function Summary({ status, slots }: ClusterView) {
   const ready = status.nodes.filter(({ state }) => state === "ready").length;
@@ -104,7 +105,7 @@ function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
 }
 
 function SlotMap({ status, slots, selected, select }: ClusterView & { selected: number; select(id: number): void }) {
-  // Radio buttons, so that they are one stop for the Tab key and the arrows lead through them.
+  // Radio buttons make the grid a single tab stop that the arrow keys navigate.
   const cell = ({ id }: { id: number }) => {
     const slot = slots.find((slot) => slot.id === id);
     return (
@@ -123,7 +124,9 @@ function SlotMap({ status, slots, selected, select }: ClusterView & { selected: 
       <div class="slots" role="radiogroup" aria-label={t("Slot")}>
         {status.slots.map(cell)}
       </div>
-      <Note>{t("Each cell shows a slot and its leader node. → leadership transfer, ! lagging replica, ? no leader.")}</Note>
+      <Note>
+        {t("Each cell shows a slot and its leader node. → leadership transfer, ! lagging replica, ? no leader.")}
+      </Note>
     </>
   );
 }

@@ -1,11 +1,11 @@
-// How the back end is told and asked, and what could not be delivered to it.
+// The Hooks page: event delivery, interceptors, dead letters and recent calls.
 
 import { useState } from "preact/hooks";
 import { REFRESH_MS, post, useGet } from "../api";
 import { millis, number, time } from "../format";
 import { t } from "../i18n";
 import type { Channel } from "../model";
-import { Action, Badge, Banner, Card, ChannelLink, Heading, Loaded, Paged, UserLink, Table, type Tone } from "../ui";
+import { Action, Badge, Banner, Card, ChannelLink, Heading, Loaded, Paged, Table, type Tone, UserLink } from "../ui";
 
 interface HookStatus {
   feeds: {
@@ -125,7 +125,10 @@ function Receivers({ feeds, interceptors, warnings }: HookStatus) {
   );
 }
 
-/** Ids have more digits than a number holds, and rounded ones would mislead. `message_idstr` stands beside each. */
+/**
+ * A `JSON.stringify` replacer that omits `message_id`, which loses precision as a JavaScript number. `message_idstr`
+ * has the exact value.
+ */
 const omitMessageId = (name: string, value: unknown) => (name === "message_id" ? undefined : value);
 
 function DeadLetterBody({ id }: { id: string }) {
@@ -140,7 +143,11 @@ function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetter[]; reloa
   const [expandedId, setExpandedId] = useState("");
   const actions = ({ id }: DeadLetter) => (
     <div class="tools">
-      <button class="outline" aria-expanded={expandedId === id} onClick={() => setExpandedId(expandedId === id ? "" : id)}>
+      <button
+        class="outline"
+        aria-expanded={expandedId === id}
+        onClick={() => setExpandedId(expandedId === id ? "" : id)}
+      >
         {t("View")}
       </button>
       <Action resource="hooks" run={() => post("/hooks/retry", { id }).then(reload)}>

@@ -1,8 +1,11 @@
+// The sign-in form.
+
 import { useState } from "preact/hooks";
 import { type ApiError, signIn } from "../api";
 import { t } from "../i18n";
 import { Card, Note } from "../ui";
 
+/** Error messages by HTTP status. */
 const ERRORS: Record<number, string> = {
   400: t("Invalid username or password."),
   429: t("Too many failed attempts. Try again in a minute."),
@@ -33,11 +36,7 @@ export function Login({ onDone }: { onDone(): void }) {
         )}
         <button type="submit">{t("Sign in")}</button>
       </form>
-      <Note>
-        {t(
-          "There is no default password. Use an account from auth.users, or managerUID with managerToken as the password.",
-        )}
-      </Note>
+      <Note>{t("There is no default password. Use an account from auth.users, or managerUID and managerToken.")}</Note>
     </Card>
   );
 }

@@ -1,14 +1,23 @@
-// One message, and what became of it for one recipient.
+// The message details page: content, timeline, and the delivery status for one recipient.
 
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { Bubble, decodePayload } from "../history";
 import { yesNo } from "../format";
 import { t } from "../i18n";
-import { type LocateResponse, type Membership, type Message, type MessageLocation, SYSTEM, channelKey, participants, unrestrictedQuery } from "../model";
+import {
+  type LocateResponse,
+  type Membership,
+  type Message,
+  type MessageLocation,
+  SYSTEM,
+  channelKey,
+  participants,
+  unrestrictedQuery,
+} from "../model";
 import { type PageProps, go } from "../route";
 import { type Timeline, TimelineTable } from "../timeline";
-import { InlineForm, Banner, Card, ChannelLink, Properties, Heading, Loaded, Note } from "../ui";
-import { type DeliveryInfo, diagnoseUnstored, offlineNotification, diagnose } from "../diagnosis";
+import { Banner, Card, ChannelLink, Heading, InlineForm, Loaded, Note, Properties } from "../ui";
+import { type DeliveryInfo, diagnose, diagnoseUnstored, offlineNotification } from "../diagnosis";
 import { Connections, Devices } from "./users";
 
 interface MessageLookup {
@@ -23,20 +32,22 @@ async function readMessage(location: MessageLocation, login_uid: string): Promis
 }
 
 async function lookUpMessage(id: string): Promise<MessageLookup> {
-  const location = (await get<LocateResponse>("/message/locate", { id })).items.find((location) => location.message_idstr === id);
+  const location = (await get<LocateResponse>("/message/locate", { id })).items.find(
+    (location) => location.message_idstr === id,
+  );
   return { id, location, message: location && (await readMessage(location, unrestrictedQuery(location).login_uid)) };
 }
 
 async function loadDeliveryInfo({ id, location, message }: MessageLookup, uid: string): Promise<DeliveryInfo> {
   const timeline = await get<Timeline>("/timeline", { message_id: id, uid });
   if (!uid || !location || participants(location)?.includes(uid) === false) return { uid, timeline, message };
-  // Commands go to the members of the channel that they belong to.
+  // A command's recipients are the members of its parent channel.
   const channel = { ...channelKey(location), channel_id: location.channel_id.replace(/____cmd$/, "") };
   const [membership, seen] = await Promise.all([
     get<Membership>("/user/membership", { ...channel, uid }),
     readMessage(location, uid),
   ]);
-  // It may have expired or been deleted since the page was opened.
+  // Read the message again, because it may have expired or been deleted since the page was opened.
   const current = seen ?? (await readMessage(location, unrestrictedQuery(location).login_uid));
   return { uid, timeline, message: current, membership, visible: !!seen, isParticipant: !!participants(location) };
 }
@@ -73,14 +84,16 @@ function RecipientStatus({ delivery, location }: { delivery: DeliveryInfo; locat
     );
   }
   if (membership?.position) properties.push([t("Read up to"), `#${membership.position.read_seq}`]);
-  if (membership?.position?.deleted_to) properties.push([t("Conversation deleted up to"), `#${membership.position.deleted_to}`]);
+  if (membership?.position?.deleted_to)
+    properties.push([t("Conversation deleted up to"), `#${membership.position.deleted_to}`]);
   return <Properties items={[...properties, [t("Offline notification"), offlineNotification(delivery)]]} />;
 }
 
 function DeliveryDetails({ found, uid }: { found: MessageLookup; uid: string }) {
   const loading = useLoad(() => loadDeliveryInfo(found, uid), [found.id, uid], REFRESH_MS);
   const delivery = loading.data;
-  const diagnosis = delivery && ((!found.location && diagnoseUnstored(delivery.timeline)) || (uid && diagnose(delivery)));
+  const diagnosis =
+    delivery && ((!found.location && diagnoseUnstored(delivery.timeline)) || (uid && diagnose(delivery)));
   return (
     <>
       {diagnosis && (

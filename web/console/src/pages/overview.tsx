@@ -1,11 +1,12 @@
-// Is it healthy, and how much is going on. Nothing here asks for a list, so it costs the same with any number of channels.
+// The Overview page: health, metrics and charts. It requests no lists, so its cost does not depend on the number of
+// channels.
 
 import { REFRESH_MS, useGet } from "../api";
 import { Chart } from "../chart";
 import { type Format, bytes, millis, number, reasonText } from "../format";
 import { type Phrase, isChinese, t } from "../i18n";
 import { type PageProps, go } from "../route";
-import { Banner, Card, Select, Heading, Loaded, NodeSelect, Note, Table } from "../ui";
+import { Banner, Card, Heading, Loaded, NodeSelect, Note, Select, Table } from "../ui";
 
 interface Problem {
   code: string;
@@ -41,7 +42,10 @@ const RANGES: [number, string][] = [
 ];
 const TONES = { ok: "good", degraded: "warn", down: "bad" } as const;
 
-/** For readers to whom the server's own sentence, which is English, says little. {0} is the node and {1} the count. */
+/**
+ * Translatable messages by health code; {0} is the node ID and {1} the count. The English UI shows the server's own
+ * message instead.
+ */
 const PROBLEMS: Record<string, Phrase> = {
   not_serving: "Node {0} is not ready.",
   disk_full: "Node {0}: the disk is full and messages are rejected.",
@@ -57,7 +61,10 @@ const PROBLEMS: Record<string, Phrase> = {
   slow: "Node {0}: high latency, P99 is {1} ms.",
 };
 
-/** Each is a tile, whose large figure is the first, and a chart of all of them unless `charted` says fewer. */
+/**
+ * Each panel is a tile and a chart. The tile shows the first two metrics, the first in large type. The chart shows the
+ * first `charted` metrics, or all by default.
+ */
 const PANELS: { title: string; format: Format; metrics: [string, string][]; charted?: number }[] = [
   {
     title: t("Messages per second"),
@@ -132,10 +139,7 @@ function CurrentStats({ health, metrics, window_seconds }: Stats) {
         ))}
       </dl>
       <Note>
-        {t(
-          "Rates and latencies cover the last {0} seconds. A dash means no data.",
-          Math.round(window_seconds),
-        )}
+        {t("Rates and latencies cover the last {0} seconds. A dash means no data.", Math.round(window_seconds))}
       </Note>
     </>
   );
@@ -144,7 +148,9 @@ function CurrentStats({ health, metrics, window_seconds }: Stats) {
 function Charts({ at, series, unreachable }: History) {
   return (
     <>
-      {unreachable.length > 0 && <Note>{t("The charts exclude these unreachable nodes: {0}.", unreachable.join(", "))}</Note>}
+      {unreachable.length > 0 && (
+        <Note>{t("The charts exclude these unreachable nodes: {0}.", unreachable.join(", "))}</Note>
+      )}
       <div class="charts">
         {PANELS.map(({ title, format, metrics, charted }) => (
           <Chart

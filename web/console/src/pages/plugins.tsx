@@ -1,11 +1,11 @@
-// The plugins of one node: whether each runs or why not, what it printed, and its configuration.
+// The Plugins page: status, output and configuration of the plugins on one node.
 
 import { useState } from "preact/hooks";
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { number, time } from "../format";
 import { t } from "../i18n";
 import { type PageProps, go } from "../route";
-import { Action, Badge, Card, Properties, Heading, Loaded, NodeSelect, Note } from "../ui";
+import { Action, Badge, Card, Heading, Loaded, NodeSelect, Note, Properties } from "../ui";
 
 type Config = Record<string, string | number | boolean | null>;
 interface Field {
@@ -33,7 +33,7 @@ interface PluginFile {
 
 const RUNNING = 1;
 
-/** A secret comes as a mask, and the server keeps the secret when it gets the mask back. */
+/** Edits a plugin's configuration. The server masks secrets, and keeps a secret unchanged if the mask is sent back. */
 function ConfigForm({
   plugin: { no, node_id, config: stored, config_template },
   reload,
@@ -85,7 +85,10 @@ function ConfigForm({
   );
 }
 
-/** One that was started by hand has no file, and a file that fails at once never became a plugin. */
+/**
+ * Shows one plugin. `file` is undefined if the plugin was started manually, and `plugin` is undefined if the process
+ * never registered.
+ */
 function PluginCard({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; reload(): void }) {
   const state =
     plugin?.status === RUNNING ? (
@@ -152,9 +155,7 @@ export function Plugins({ query: { node_id } }: PageProps) {
         )}
       </Loaded>
       <Note>
-        {t(
-          "To install a plugin, put its executable .wkp file in the plugin.dir directory. The server starts it automatically.",
-        )}
+        {t("To install a plugin, put its executable .wkp file in plugin.dir. The server starts it automatically.")}
       </Note>
     </>
   );

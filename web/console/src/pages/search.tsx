@@ -1,8 +1,8 @@
-// One text, looked for as a uid, a channel, a message id and a client number at once.
+// The search page. Looks up one query as a uid, a channel ID, a message ID and a `client_msg_no`.
 
 import { get, useLoad } from "../api";
 import { t } from "../i18n";
-import type { ListedChannel, LocateResponse, Page, MessageLocation, User } from "../model";
+import type { ListedChannel, LocateResponse, MessageLocation, Page, User } from "../model";
 import type { PageProps } from "../route";
 import type { Timeline } from "../timeline";
 import { Card, ChannelLink, Heading, Loaded, MessageLink, Note, Paged, Table } from "../ui";
@@ -11,7 +11,7 @@ import { UserTable } from "./users";
 
 const RESULTS_MAX = 10;
 
-/** Only the trail knows of messages that were refused, or sent without being stored. */
+/** Finds messages in storage and in the timeline. Rejected and non-persistent messages exist only in the timeline. */
 async function findMessages(q: string) {
   const isId = /^\d+$/.test(q) && BigInt(q) > 0n && BigInt(q) < 2n ** 63n;
   const [located, ...timelines] = await Promise.all([
@@ -20,12 +20,15 @@ async function findMessages(q: string) {
       get<Timeline>("/timeline", { [name]: q }),
     ),
   ]);
-  const found = new Map<string, MessageLocation | undefined>(located.items.map((location) => [location.message_idstr, location]));
-  for (const { message_idstr: id } of timelines.flatMap((timeline) => timeline.steps)) if (id) found.set(id, found.get(id));
+  const found = new Map<string, MessageLocation | undefined>(
+    located.items.map((location) => [location.message_idstr, location]),
+  );
+  for (const { message_idstr: id } of timelines.flatMap((timeline) => timeline.steps))
+    if (id) found.set(id, found.get(id));
   return { found: [...found], complete: located.complete };
 }
 
-/** Nothing is stored of somebody who has only connected, or tried to. */
+/** Finds users by uid prefix. A user who has only connected, or tried to, exists only in the timeline. */
 async function findUsers(q: string): Promise<User[]> {
   const [{ items }, { steps }] = await Promise.all([
     get<Page<User>>("/users", { prefix: q, limit: RESULTS_MAX }),
@@ -52,7 +55,11 @@ function Results({ q }: { q: string }) {
                   [t("Seq"), ([, location]) => location?.message_seq, "right"],
                 ]}
               />
-              {!complete && <Note>{t("The search limit was reached, so results may be incomplete. Search by message ID instead.")}</Note>}
+              {!complete && (
+                <Note>
+                  {t("The search limit was reached, so results may be incomplete. Search by message ID instead.")}
+                </Note>
+              )}
             </>
           )}
         </Loaded>
@@ -82,9 +89,7 @@ export function Search({ query: { q } }: PageProps) {
       <Heading title={t("Troubleshoot message delivery")} />
       <Card title={t("Find out why a user did not receive a message")}>
         <ol>
-          <li>
-            {t("Search for a UID, channel, message ID or client_msg_no. Press / to focus the search field.")}
-          </li>
+          <li>{t("Search for a UID, channel, message ID or client_msg_no. Press / to focus the search field.")}</li>
           <li>{t("Open the message. In a conversation, click its sequence number.")}</li>
           <li>{t("Enter the recipient's UID to see the delivery status and the timeline.")}</li>
         </ol>

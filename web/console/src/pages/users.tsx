@@ -1,4 +1,4 @@
-// All people, and everything about one of them.
+// The Users page and the user details page.
 
 import { REFRESH_MS, get, post, useGet, useLoad } from "../api";
 import { deviceName, levelName, number, typeName } from "../format";
@@ -15,7 +15,7 @@ import {
 } from "../model";
 import { type PageProps, go } from "../route";
 import { type Timeline, TimelineTable } from "../timeline";
-import { InlineForm, Badge, Card, ChannelLink, FlagBadges, Heading, Loaded, Note, Paged, UserLink, Table } from "../ui";
+import { Badge, Card, ChannelLink, FlagBadges, Heading, InlineForm, Loaded, Note, Paged, Table, UserLink } from "../ui";
 import { AccessLists } from "./channels";
 
 interface Connection {
@@ -27,7 +27,7 @@ interface Connection {
   uptime: string;
 }
 
-/** To find a person's connections, each node looks through all of its own. */
+/** Longer than the default interval, because each node scans all of its connections to find those of one user. */
 const CONNECTIONS_REFRESH_MS = 15_000;
 
 export function UserTable({ users }: { users: User[] }) {
@@ -96,15 +96,14 @@ export function Devices({ uid }: { uid: string }) {
         )}
       </Loaded>
       <Note>
-        {t(
-          "By default, webhooks report a user as offline unless a master device is connected. If token authentication (tokenAuthOn) is off, every device logs in as a slave.",
-        )}
+        {t("By default, webhooks report a user as offline unless a master device is connected.")}{" "}
+        {t("If token authentication (tokenAuthOn) is off, every device logs in as a slave.")}
       </Note>
     </Card>
   );
 }
 
-async function connections(uid: string) {
+async function loadConnections(uid: string) {
   const { nodes } = await get<ClusterStatus>("/cluster/status");
   const query = (node_id: number) =>
     get<{ connections: Connection[] }>("/connz", { node_id, uid, exact: 1, limit: 100 }).catch(() => undefined);
@@ -116,7 +115,7 @@ async function connections(uid: string) {
 }
 
 export function Connections({ uid }: { uid: string }) {
-  const loading = useLoad(() => connections(uid), [uid], CONNECTIONS_REFRESH_MS);
+  const loading = useLoad(() => loadConnections(uid), [uid], CONNECTIONS_REFRESH_MS);
   return (
     <Card title={t("Connections")}>
       <Loaded from={loading}>
@@ -124,7 +123,6 @@ export function Connections({ uid }: { uid: string }) {
           <>
             <Table
               rows={rows}
-
               columns={[
                 [t("Device"), (c) => `${c.device} ${c.device_id}`],
                 [t("Address"), (c) => c.ip],

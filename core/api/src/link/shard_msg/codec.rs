@@ -1,5 +1,7 @@
-//! A bundle: mails one after the other, as postcard writes their types. A [`Delivery`] that the bundle holds already is written as a
-//! blank one, and a list behind the mail says which one it stands for.
+//! Encodes and decodes batches: sequences of shard messages in postcard format.
+//!
+//! A [`Delivery`] is encoded only once per batch. A repeated one is written as an empty placeholder, and a list of back
+//! references after the message points to the original.
 
 use super::reader::{Clocks, take};
 use crate::link::FrameError;
@@ -12,22 +14,23 @@ use wukong_base::ids::ChannelKey;
 use wukong_base::limits;
 use wukong_store::Record;
 
-/// Places among the deliveries of a mail, ascending, each with a place among those of the bundle.
+/// Pairs of (index among a message's deliveries, index among the batch's deliveries), sorted by the first index.
 type BackRefs = Vec<(usize, usize)>;
 
-/// Most mails have fewer bytes than this.
+/// The initial buffer capacity for one message. Most encoded shard messages are smaller.
 const TYPICAL_MSG_BYTES: usize = 256;
 
-/// Writes one bundle.
+/// The encoder for one batch of shard messages.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
+    /// The deliveries that were written in full, which back references point to.
     bodies: Vec<Arc<Delivery>>,
     placeholder: Option<Arc<Delivery>>,
 }
 
 impl Batch {
-    /// One that holds this mail.
+    /// Creates a batch that contains one message.
     #[must_use]
     pub fn from_msg(msg: ShardMsg) -> Self {
         let mut batch = Self { bytes: Vec::with_capacity(TYPICAL_MSG_BYTES), ..Self::default() };
@@ -35,7 +38,7 @@ impl Batch {
         batch
     }
 
-    /// Adds a mail, and says how many of its deliveries were here before.
+    /// Appends a message. Returns the number of its deliveries that were replaced by back references.
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
         let mut back_refs = BackRefs::new();
         for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
@@ -52,22 +55,25 @@ impl Batch {
         back_refs.len()
     }
 
-    /// What was written so far.
+    /// Returns the bytes encoded so far.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
+    /// Consumes the batch and returns its encoded bytes.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 }
 
-/// The mails of a bundle. Payloads are copied, so that one that is kept does not keep a whole frame.
+/// Decodes the messages of a batch, and uses `clocks` to convert their timestamps to the local clock.
+///
+/// Payloads are copied, so that a retained payload does not keep the whole frame in memory.
 ///
 /// # Errors
-/// It is not what [`Batch`] writes.
+/// Returns [`FrameError::Malformed`] if the bytes are not a valid [`Batch`].
 pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameError> {
     let (mut msgs, mut bodies) = (Vec::new(), Vec::<Arc<Delivery>>::new());
     while !batch.is_empty() {
@@ -91,14 +97,15 @@ pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameEr
 
 pub(super) fn append(value: &impl Serialize, to: &mut Vec<u8>) {
     postcard::serialize_with_flavor(value, Append(to))
-        .expect("no variant of mail is skipped, and its lists know their lengths");
+        .expect("shard messages always serialize: no variant is skipped and all sequence lengths are known");
 }
 
-/// Bytes that [`append`] would add.
+/// Returns the number of bytes that [`append`] would add.
 pub(super) fn encoded_len(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, Size::default()).unwrap_or(usize::MAX)
 }
 
+/// A postcard output that appends to an existing vector.
 struct Append<'a>(&'a mut Vec<u8>);
 
 impl Flavor for Append<'_> {

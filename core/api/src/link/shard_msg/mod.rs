@@ -1,7 +1,8 @@
-//! Class Mail: what the machines of a shard say to any shard of a peer (cluster-and-raft 4.21).
+//! Reliable transport of shard messages from one shard to any shard of another node (cluster-and-raft 4.21).
 //!
-//! Between two shards mail arrives once and in order for as long as a link lives. Nothing is repeated and nothing is skipped: whatever
-//! goes wrong ([`ShardLinkFault`]) ends the link. Frames name their link, since a shard may still write for one that was replaced meanwhile.
+//! While a link is open, messages between two shards arrive exactly once and in order. There is no retransmission: any
+//! [`ShardLinkFault`] resets the link. Each frame carries its link id, because a shard may still write frames for a
+//! link that has been replaced.
 
 mod codec;
 mod reader;
@@ -21,7 +22,8 @@ use wukong_base::ids::{LinkClass, NodeId, PeerProcess, ShardAddr, ShardId};
 use wukong_base::limits;
 use wukong_base::time::Instant;
 
-// All credit, the work that uses up the last of it, and all long questions and answers fit the queue: a burst does not end a link.
+// A burst must not reset a link. The queue must therefore hold all work within the credit, the messages that use up the
+// last credit, and all large requests and responses.
 const _: () = {
     let last_credit_bytes = wukong_proto::hello::SHARDS_MAX as usize * limits::SHARD_LINK_FRAGMENT_BYTES;
     let response = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
@@ -32,34 +34,39 @@ const _: () = {
     );
 };
 
-/// Why the mail of a link cannot go on.
+/// The reason why a link can no longer carry shard messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardLinkFault {
-    /// A frame is missing, or came twice.
+    /// A frame was lost or duplicated.
     Gap,
-    /// More waits, or is being assembled, than may.
+    /// The send queue or the reassembly buffer exceeded its limit.
     Overflow,
-    /// What was sent got no receipt.
+    /// The peer did not acknowledge sent data in time.
     Stall,
+    /// A frame or batch could not be decoded.
     Unreadable,
-    /// It can be read, and no sound node would have sent it.
+    /// A message was decoded but failed validation. A correct node would not have sent it.
     Invalid,
 }
 
-/// A whole bundle, for [`decode`].
+/// A complete batch from another node, ready for [`decode`].
 #[derive(Clone, Debug)]
 pub struct ReceivedBatch {
+    /// The sending shard.
     pub from: ShardAddr,
+    /// The clock readings for converting the batch's timestamps.
     pub clocks: Clocks,
+    /// The encoded messages.
     pub batch: Bytes,
 }
 
+/// A linked process of another node.
 #[derive(Clone, Debug)]
 struct Peer {
-    /// Its first shard.
+    /// The address of the process's shard 0.
     process: ShardAddr,
     link_id: u64,
-    /// By its shard.
+    /// The links, indexed by remote shard.
     links: Vec<ShardLink>,
 }
 
@@ -73,20 +80,21 @@ impl Peer {
     }
 }
 
-/// The mail of one shard to and from all other nodes.
+/// Carries the shard messages between one local shard and all shards of other nodes.
 #[derive(Clone, Debug)]
 pub struct ShardLinks {
     local: ShardAddr,
     shards: u8,
     fragment_max: usize,
     peers: Vec<Peer>,
-    /// Processes whose links the shell has to be told to end.
+    /// The processes whose links the runtime must reset.
     failed: Vec<(ShardAddr, ShardLinkFault)>,
     counters: ShardLinkCounters,
 }
 
 impl ShardLinks {
-    /// Of the shard `me` among `shards`. A frame carries at most `fragment_max` bytes of mail.
+    /// Creates the links of the shard `local`, on a node with `shards` shards. A frame carries at most `fragment_max`
+    /// bytes of messages.
     #[must_use]
     pub fn new(local: ShardAddr, shards: u8, fragment_max: usize) -> Self {
         let fragment_max = fragment_max.clamp(1, limits::SHARD_LINK_FRAGMENT_BYTES);
@@ -100,12 +108,13 @@ impl ShardLinks {
         }
     }
 
+    /// Returns the counters of all links of this shard.
     #[must_use]
     pub const fn counters(&self) -> &ShardLinkCounters {
         &self.counters
     }
 
-    /// A link is open, in the place of any other to that node.
+    /// Handles a newly opened link, which replaces any other link to that node.
     pub fn on_link_up(&mut self, peer: PeerProcess) {
         self.on_link_down(peer.node);
         let window = limits::SHARD_LINK_WINDOW / (usize::from(self.shards) * usize::from(peer.shards)).max(1);
@@ -114,13 +123,13 @@ impl ShardLinks {
         self.peers.push(Peer { process, link_id: peer.link, links });
     }
 
-    /// The link is over, and what waits is lost.
+    /// Handles a closed link. Queued messages are dropped.
     pub fn on_link_down(&mut self, node: NodeId) {
         self.peers.retain(|peer| peer.process.node() != node);
         self.failed.retain(|(process, _)| process.node() != node);
     }
 
-    /// Nothing more is sent or taken on the link to this node; [`Self::take_failed`] names it.
+    /// Stops sending and receiving on the link to `node`. [`Self::take_failed`] then returns the link.
     pub fn fail(&mut self, node: NodeId, fault: ShardLinkFault) {
         let Some(at) = self.peers.iter().position(|peer| peer.process.node() == node) else { return };
         self.failed.push((self.peers.remove(at).process, fault));
@@ -133,18 +142,18 @@ impl ShardLinks {
         } += 1;
     }
 
-    /// A process whose link has to be reset.
+    /// Removes and returns a process whose link must be reset, together with the reason.
     pub fn take_failed(&mut self) -> Option<(ShardAddr, ShardLinkFault)> {
         self.failed.pop()
     }
 
-    /// The number of the link on which mail goes to that node.
+    /// Returns the id of the link to `node`, or `None` if no link is open.
     #[must_use]
     pub fn link_id(&self, node: NodeId) -> Option<u64> {
         self.peers.iter().find(|peer| peer.process.node() == node).map(|peer| peer.link_id)
     }
 
-    /// For a planted bug.
+    /// Discards all partly received batches. Only a mutant (a deliberate bug for testing) calls this.
     pub fn discard_fragments(&mut self) {
         self.peers.iter_mut().flat_map(|peer| &mut peer.links).for_each(|link| link.reassembly.clear());
     }
@@ -154,13 +163,13 @@ impl ShardLinks {
         Some((peer, peer.links.get(usize::from(to.id().0))?))
     }
 
-    /// Whether a frame will leave for that shard anyway.
+    /// Returns whether a frame for the shard `to` is already due, so that another message can share it.
     #[must_use]
     pub fn has_frame_for(&self, to: ShardAddr, now: Instant) -> bool {
         self.find(to).is_some_and(|(_, link)| link.next_frame_at() <= now)
     }
 
-    /// Whether work for that shard has used up its credit in bytes.
+    /// Returns whether the queued work of this class for the shard `to` has reached its byte limit.
     #[must_use]
     pub fn is_work_credit_exhausted(&self, to: ShardAddr, class: WorkClass) -> bool {
         self.find(to).is_some_and(|(peer, link)| {
@@ -168,7 +177,9 @@ impl ShardLinks {
         })
     }
 
-    /// Whether a question or an answer may be queued for that shard. They have no credit, and many long ones would end the link.
+    /// Returns whether a request or response of this size may be queued for the shard `to`.
+    ///
+    /// Requests and responses use no credit, so many large ones could otherwise overflow the queue and reset the link.
     #[must_use]
     pub fn has_capacity(&self, to: ShardAddr, content: &impl Serialize) -> bool {
         let queued_bytes = self.find(to).map_or(0, |(peer, _)| peer.queued_bytes());
@@ -176,7 +187,7 @@ impl ShardLinks {
         queued_bytes <= limits::SHARD_LINK_FRAGMENT_BYTES || codec::encoded_len(content) <= capacity
     }
 
-    /// Queues mail. Without a link to that very process it is dropped.
+    /// Queues a message. It is dropped if no link to that exact process is open.
     pub fn send(&mut self, to: ShardAddr, msg: ShardMsg) {
         let shard = usize::from(to.id().0);
         let Some(peer) = self.peers.iter_mut().find(|p| p.process.is_same_process(to) && shard < p.links.len()) else {
@@ -190,7 +201,8 @@ impl ShardLinks {
         }
     }
 
-    /// End of a step: what waits leaves, as far as the windows allow.
+    /// Appends the frames that are due to `out`, as far as the windows allow, and fails stalled links. The shard calls
+    /// this at the end of each step.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         while let Some(peer) = self.peers.iter().find(|p| p.links.iter().any(|link| link.is_stalled(now))) {
             self.fail(peer.process.node(), ShardLinkFault::Stall);
@@ -204,7 +216,7 @@ impl ShardLinks {
         }
     }
 
-    /// When there is something to flush or to reset though nothing happened; `Instant(0)`: at once.
+    /// Returns the time at which a flush or reset is due even without new input. `Instant(0)` means immediately.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         if !self.failed.is_empty() {
@@ -213,13 +225,15 @@ impl ShardLinks {
         self.peers.iter().flat_map(|peer| &peer.links).map(ShardLink::deadline).min().unwrap_or(Instant::NEVER)
     }
 
-    /// Bytes that wait to leave, or for their last part.
+    /// Returns the total bytes in the send queues and reassembly buffers.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.peers.iter().map(|peer| peer.queued_bytes() + peer.reassembly_bytes()).sum()
     }
 
-    /// The bundle that a frame of class Mail completes, if any.
+    /// Processes a frame of the shard message class. Returns the batch that the frame completes, if any.
+    ///
+    /// An invalid frame fails the link (see [`Self::take_failed`]).
     pub fn receive(&mut self, now: Instant, node: NodeId, frame: &Bytes) -> Option<ReceivedBatch> {
         self.read(now, node, frame).unwrap_or_else(|fault| {
             self.fail(node, fault);
@@ -247,24 +261,32 @@ impl ShardLinks {
 }
 
 counters! {
-    /// What became of a shard's mail to and from other nodes since it started.
+    /// Counters for the shard messages that a shard has exchanged with other nodes since it started.
     ShardLinkCounters:
+    /// Messages queued for other nodes.
     remote_msgs_out,
-    /// There was no link to the process that it was for.
+    /// Messages dropped because no link to the target process was open.
     remote_msgs_dropped,
-    /// Deliveries that were not written again.
+    /// Deliveries that were encoded as a back reference because their batch already contained them.
     remote_msgs_bodies_shared,
+    /// Frames sent.
     remote_msgs_frames_out,
-    /// Frames whose bundle went on in the next one.
+    /// Frames sent whose batch continued in the next frame.
     remote_msgs_fragments_out,
+    /// Bytes of frames sent.
     remote_msgs_bytes_out,
+    /// Frames received.
     remote_msgs_frames_in,
-    /// Of a link that is over.
+    /// Frames dropped because they belonged to a closed link.
     remote_msgs_frames_stale,
-    /// Links that were ended, by [`ShardLinkFault`].
+    /// Links reset because a frame was lost or duplicated.
     remote_msgs_gaps,
+    /// Links reset because a send queue or reassembly buffer exceeded its limit.
     remote_msgs_overflows,
+    /// Links reset because the peer did not acknowledge data in time.
     remote_msgs_stalls,
+    /// Links reset because a frame or batch could not be decoded.
     remote_msgs_unreadable,
+    /// Links reset because a message failed validation.
     remote_msgs_invalid,
 }

@@ -1,5 +1,7 @@
-//! Reads what postcard wrote, and moves each [`Instant`] in it from the writer's clock to the reader's. It is done here, below all types,
-//! so that no field can be forgotten. Postcard reads the plain values; the nested ones have to pass through this reader again.
+//! A postcard deserializer that converts every [`Instant`] from the sender's clock to the receiver's clock.
+//!
+//! Converting in the deserializer ensures that no field is missed. Primitive values are delegated to postcard. Compound
+//! values are handled here, so that their nested values also pass through this deserializer.
 
 use postcard::de_flavors::Slice;
 use postcard::{Error, Result};
@@ -8,10 +10,12 @@ use serde::{Deserialize, Deserializer};
 use wukong_base::limits;
 use wukong_base::time::Instant;
 
-/// What two clocks showed when a frame left and when it arrived. The default moves nothing.
+/// The monotonic clock readings of both nodes for one frame. The default leaves timestamps unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clocks {
+    /// The sender's clock when it sent the frame.
     pub writer: Instant,
+    /// The receiver's clock when the frame arrived.
     pub reader: Instant,
 }
 
@@ -21,7 +25,7 @@ impl Clocks {
     }
 }
 
-/// The value at the front of `bytes`, and the rest of them.
+/// Decodes one value from the start of `bytes`, and returns it with the remaining bytes.
 pub(super) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8], clocks: Clocks) -> Result<(T, &'de [u8])> {
     let mut reader =
         Reader { plain: postcard::Deserializer::from_bytes(bytes), clocks, elements: bytes.len(), depth: 0 };
@@ -31,8 +35,10 @@ pub(super) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8], clocks: Clocks) -
 struct Reader<'de> {
     plain: postcard::Deserializer<'de, Slice<'de>>,
     clocks: Clocks,
-    /// How many elements lists may still announce: each takes a byte at least.
+    /// The remaining budget for sequence lengths. Each element takes at least one byte, so the input's length bounds
+    /// the total.
     elements: usize,
+    /// The current nesting depth of enums. It is limited to prevent a stack overflow.
     depth: usize,
 }
 

@@ -1,4 +1,7 @@
-//! The mail between one shard here and one shard of a peer, for as long as one link lives.
+//! The stream of shard messages between one local shard and one remote shard, for the lifetime of one link.
+//!
+//! Messages are encoded into batches, and a batch is split into fragments that each fit in a frame. A sliding window
+//! limits the unacknowledged bytes.
 
 use super::codec::{Batch, append};
 use super::{ShardLinkCounters, ShardLinkFault};
@@ -13,55 +16,61 @@ use wukong_base::limits;
 use wukong_base::time::Instant;
 use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
 
-/// More than a frame has before its part. Each part counts so much more against the window.
+/// An upper bound on the size of a frame's header. Each fragment counts this many extra bytes against the window.
 const FRAME_OVERHEAD: usize = 64;
 
-/// Bytes of work, by its class.
+/// Bytes of work messages, indexed by [`WorkClass`].
 type WorkBytes = [usize; WorkClass::ALL.len()];
 
-/// Follows the three bytes that all frames begin with. The rest of the frame is a bundle, a part of one, or nothing.
+/// The header after the three bytes that start every frame. The rest of the frame is a batch, a fragment of a batch, or
+/// empty.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FrameHeader {
     pub from: ShardAddr,
     pub to: ShardAddr,
     pub link_id: u64,
-    /// Bytes that were sent before this frame.
+    /// The total bytes sent before this frame.
     offset: u64,
-    /// The receipt: bytes that have arrived from the other side.
+    /// The acknowledgment: the total bytes received from the other side.
     received: u64,
+    /// The sender's monotonic clock when it sent the frame.
     pub clock: Instant,
-    /// The bundle goes on in the next frame.
+    /// Whether the batch continues in the next frame.
     more: bool,
 }
 
 impl FrameHeader {
-    /// With the part behind it.
+    /// Splits a frame into its header and its fragment. Returns `None` if the header is malformed.
     pub fn parse(frame: &Bytes) -> Option<(Self, Bytes)> {
         let (head, fragment) = postcard::take_from_bytes(frame.get(FRAME_HEADER_BYTES..)?).ok()?;
         Some((head, frame.slice_ref(fragment)))
     }
 }
 
-/// See the module.
+/// Both directions of the shard message stream between one local shard and one remote shard.
 #[derive(Clone, Debug)]
 pub(super) struct ShardLink {
-    /// Of the next frame.
+    /// The header of the next outgoing frame.
     head: FrameHeader,
+    /// The maximum number of unacknowledged bytes.
     window: u64,
-    /// Takes the next mail; and how many of its bytes are work.
+    /// The batch that the next message is appended to, and the bytes of work in it.
     open: (Batch, WorkBytes),
-    /// Those before it. The first may have left in part.
+    /// The finished batches, oldest first. The first may be partly sent.
     closed: VecDeque<(Bytes, WorkBytes)>,
-    /// Bytes of all these, and of the work in them.
+    /// The unsent bytes in `open` and `closed`.
     pub queued_bytes: usize,
+    /// The bytes of work in `open` and `closed`.
     pub work_bytes: WorkBytes,
-    /// The newest receipt of the other side, and when a newer one has to be here.
+    /// The newest acknowledgment from the peer.
     acked: u64,
+    /// The time at which the link counts as stalled unless a newer acknowledgment arrives.
     stalled_at: Instant,
-    /// The newest receipt of this side, and when a newer one has to leave.
+    /// The newest acknowledgment sent to the peer.
     reported: u64,
+    /// The time at which a newer acknowledgment must be sent.
     report_at: Instant,
-    /// Parts of a bundle whose last has not come.
+    /// The fragments received so far of an incomplete batch.
     pub reassembly: Vec<u8>,
 }
 
@@ -102,12 +111,12 @@ impl ShardLink {
         self.closed.push_back((batch.into_bytes().into(), work));
     }
 
-    /// Bytes that the window has room for in one more part.
+    /// Returns the size of the largest fragment that the window allows now.
     const fn window_available(&self) -> usize {
         (self.window - (self.head.offset - self.acked)).saturating_sub(FRAME_OVERHEAD as u64) as usize
     }
 
-    /// When the next frame is due.
+    /// Returns the time at which the next frame is due. `Instant(0)` means immediately.
     pub const fn next_frame_at(&self) -> Instant {
         if self.queued_bytes > 0 && self.window_available() > 0 { Instant(0) } else { self.report_at }
     }
@@ -120,7 +129,7 @@ impl ShardLink {
         self.stalled_at <= now
     }
 
-    /// The next frame, if one is due.
+    /// Builds the next frame, if one is due.
     pub fn next_frame(&mut self, now: Instant, fragment_max: usize, counters: &mut ShardLinkCounters) -> Option<Bytes> {
         if now < self.next_frame_at() {
             return None;
@@ -141,7 +150,7 @@ impl ShardLink {
         Some(frame.into())
     }
 
-    /// And whether its bundle has more.
+    /// Takes up to `len_max` bytes of the oldest batch. The flag is `true` if the batch has more bytes.
     fn next_fragment(&mut self, len_max: usize) -> Option<(Bytes, bool)> {
         if self.queued_bytes == 0 || len_max == 0 {
             return None;
@@ -160,7 +169,7 @@ impl ShardLink {
         Some((fragment, more))
     }
 
-    /// The bundle that this frame completes.
+    /// Processes an incoming frame. Returns the batch that the frame completes, if any.
     pub fn receive(
         &mut self,
         now: Instant,

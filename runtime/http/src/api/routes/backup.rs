@@ -1,4 +1,4 @@
-//! What `wukongim backup` asks of a node (docs/operations/backup.md).
+//! Routes that `wukongim backup` uses to open, read and close a storage snapshot (docs/operations/backup.md).
 
 use super::super::conn_limiter::ConnPermit;
 use super::{Api, HandlerResult, HttpError, RouteTable, cluster, response};
@@ -22,7 +22,10 @@ pub(super) fn snapshots(api: &Api) -> Result<&BackupSnapshots, HttpError> {
     api.snapshots.as_ref().ok_or_else(|| HttpError::new("this node has no storage"))
 }
 
-/// No other route shows tokens, so an API that is open to a network or to web pages does not open these.
+/// Checks that the caller may read backups, and returns the snapshots.
+///
+/// Unlike other routes, a backup exposes user tokens. Requests from web pages are therefore always rejected. Remote and
+/// proxied requests are accepted only if a manager token is configured.
 fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, HttpError> {
     let has_header = |name: &str| request.headers.contains_key(name);
     let is_local =
@@ -30,7 +33,7 @@ fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, H
             && !PROXY_HEADERS.into_iter().any(has_header);
     if has_header("origin") || (api.manager_token.is_none() && !is_local) {
         let reason =
-            "a backup holds all tokens. No web page gets it, and another machine only if the server has a managerToken";
+            "a backup holds all tokens: web pages cannot request one, and remote access requires a managerToken";
         return Err(HttpError::with_code(StatusCode::FORBIDDEN, reason));
     }
     snapshots(api)
@@ -38,22 +41,22 @@ fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, H
 
 fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, HttpError> {
     serde_json::from_slice(body)
-        .map_err(|e| HttpError::new(format!("the body is not understood: {:.200}", e.to_string())))
+        .map_err(|e| HttpError::new(format!("invalid request body: {:.200}", e.to_string())))
 }
 
-/// The command asks again.
+/// Returns a 503 error, which makes `wukongim backup` retry the request.
 fn unavailable(reason: impl Into<String>) -> HttpError {
     HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// POST /backup/begin
+/// Handles `POST /backup/begin`: opens a snapshot.
 async fn begin(State(api): State<Arc<Api>>, request: Parts) -> HandlerResult {
     Ok(response::raw(
         &backup::begin_snapshot(authorize(&api, &request)?, api.cluster.as_ref()).await.map_err(unavailable)?,
     ))
 }
 
-/// POST /backup/read
+/// Handles `POST /backup/read`: reads one page of a snapshot from the requested node.
 async fn read(State(api): State<Arc<Api>>, request: Parts, body: Bytes) -> HandlerResult {
     let (snapshots, read_request) = (authorize(&api, &request)?, parse_body::<ReadRequest>(&body)?);
     let page = match cluster::remote_node(&api, read_request.node_id.0.into())? {
@@ -68,7 +71,7 @@ async fn read(State(api): State<Arc<Api>>, request: Parts, body: Bytes) -> Handl
     Ok(page.into_response())
 }
 
-/// POST /backup/end
+/// Handles `POST /backup/end`: closes a snapshot.
 async fn end(State(api): State<Arc<Api>>, request: Parts, body: Bytes) -> HandlerResult {
     #[derive(Deserialize)]
     struct EndRequest {

@@ -1,4 +1,5 @@
-//! `/bench/v1`: load generators prepare users and channels in batches (http-api 18.4). Only when it was asked for.
+//! The `/bench/v1` routes, which load generators use to create users and channels in batches (http-api 18.4). They are
+//! served only if `bench.apiEnable` is set.
 
 use super::channels::parse_flags;
 use super::node::ShardTotals;
@@ -20,11 +21,12 @@ use wukong_api::limits;
 use wukong_api::store::lists::ListKind;
 
 const VERSION: &str = "bench/v1";
+/// The maximum number of items in a batch.
 const BATCH_MAX: usize = 10_000;
-/// Subscribers of all items together.
+/// The maximum number of subscribers across all items of a batch.
 const SUBSCRIBERS_MAX: usize = 1_000_000;
 const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024;
-/// Calls of one batch that are under way: they share the disk's syncs.
+/// The maximum number of concurrent shard calls for one batch. Concurrent writes share a disk sync.
 const IN_FLIGHT_MAX: usize = 256;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -38,7 +40,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/bench/v1/channels/subscribers/remove", subscribers_remove)
 }
 
-/// GET capabilities
+/// Handles `GET /bench/v1/capabilities`: lists the supported features and limits.
 pub async fn capabilities() -> Response {
     let types = ["person", "group"];
     response::raw(&json!({
@@ -59,23 +61,23 @@ pub async fn capabilities() -> Response {
             "terminal_fence_prepare": false,
             "channel_types": types,
         },
-        // Older generators look for them here.
+        // Older load generators read `channel_types` from the top level.
         "channel_types": types,
         "limits": {"max_batch_size": BATCH_MAX, "max_payload_bytes": PAYLOAD_BYTES_MAX},
     }))
 }
 
-/// GET capacity-target
+/// Handles `GET /bench/v1/capacity-target`: returns the addresses that clients connect to.
 pub async fn capacity_target(State(api): State<Arc<Api>>) -> Response {
     response::raw(&json!({"version": VERSION, "gateway": api.addresses}))
 }
 
-/// GET snapshot
+/// Handles `GET /bench/v1/snapshot`: returns this node's counters and gauges, summed over its shards.
 pub async fn snapshot(State(api): State<Arc<Api>>) -> Response {
     response::raw(&json!({"version": VERSION, "counts": ShardTotals::collect(&api).await.into_value()}))
 }
 
-/// A batch: its names, and its items under either of two names.
+/// The body of a batch request.
 struct Batch<'a> {
     run_id: String,
     batch_id: String,
@@ -83,6 +85,7 @@ struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
+    /// Parses a batch. The items are read from the field `name`, or from `items` if that field is missing or empty.
     fn parse(body: &'a [u8], name: &str) -> Result<Self, HttpError> {
         let fields = Fields::parse(body)?;
         let (run_id, batch_id) = (fields.required("run_id")?, fields.required("batch_id")?);
@@ -96,7 +99,7 @@ impl<'a> Batch<'a> {
         Ok(Self { run_id, batch_id, items })
     }
 
-    /// What each item asks for.
+    /// Converts each item to a shard request with `build`.
     fn build_requests(
         &self,
         build: impl Fn(&Fields<'a>) -> Result<ApiRequest, HttpError>,
@@ -109,7 +112,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Does all calls, some at a time, and fails with the first that fails.
+/// Executes the requests, at most `IN_FLIGHT_MAX` at a time. Stops at the first error and returns it.
 async fn call_all(api: &Api, requests: Vec<ApiRequest>) -> Result<(), HttpError> {
     let mut in_flight: VecDeque<oneshot::Receiver<ApiResponse>> = VecDeque::new();
     let mut requests = requests.into_iter().peekable();
@@ -132,14 +135,14 @@ async fn call_all(api: &Api, requests: Vec<ApiRequest>) -> Result<(), HttpError>
     Ok(())
 }
 
-/// POST users/tokens
+/// Handles `POST /bench/v1/users/tokens`: sets the tokens of a batch of users.
 pub async fn set_tokens(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let batch = Batch::parse(&body, "users")?;
     call_all(&api, batch.build_requests(parse_set_token)?).await?;
     Ok(response::raw(&batch.accepted_json()))
 }
 
-/// POST channels
+/// Handles `POST /bench/v1/channels`: creates or updates a batch of channels.
 pub async fn create_channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let batch = Batch::parse(&body, "channels")?;
     let requests = batch.build_requests(|fields| {
@@ -150,12 +153,12 @@ pub async fn create_channels(State(api): State<Arc<Api>>, body: Bytes) -> Handle
     Ok(response::raw(&batch.accepted_json()))
 }
 
-/// POST channels/subscribers
+/// Handles `POST /bench/v1/channels/subscribers`: adds members to a batch of channels.
 pub async fn subscribers_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_members(&api, &body, ListChange::Add).await
 }
 
-/// POST channels/subscribers/remove
+/// Handles `POST /bench/v1/channels/subscribers/remove`: removes members from a batch of channels.
 pub async fn subscribers_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_members(&api, &body, ListChange::Remove).await
 }
@@ -171,7 +174,7 @@ async fn change_members(
     for item in &batch.items {
         let fields = item.fields()?;
         if fields.boolean("reset")? {
-            return Err(HttpError::new("reset is not taken here: add to a new channel instead"));
+            return Err(HttpError::new("reset is not supported on this route; add the subscribers to a new channel instead"));
         }
         let channel = ChannelParam::from_fields(&fields)?
             .require_type()?
@@ -182,7 +185,7 @@ async fn change_members(
         accepted += uids.len();
         if accepted > SUBSCRIBERS_MAX {
             return Err(HttpError::new(format!(
-                "the batch names more than {SUBSCRIBERS_MAX} subscribers; send it in parts"
+                "the batch has more than {SUBSCRIBERS_MAX} subscribers; split it into smaller batches"
             )));
         }
         if uids.is_empty() {

@@ -1,4 +1,4 @@
-//! Channels and their lists (http-api 6).
+//! Routes that manage channels and their member, deny and allow lists (http-api 6).
 
 use super::super::streaming;
 use super::{
@@ -18,11 +18,11 @@ use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
 use wukong_util::time_format::rfc3339;
 
-/// A list that is told in one answer has at most so many entries.
+/// The maximum number of entries in a list that is returned without pagination.
 const FULL_LIST_ENTRIES_MAX: usize = 1_000_000;
-/// Memory that an entry takes, with the longest uid.
+/// The memory to reserve for one list entry, assuming a uid of the maximum length.
 pub(super) const ENTRY_BYTES: usize = 200;
-/// Uids of one call that adds or removes.
+/// The maximum number of uids that one shard call adds or removes.
 const UIDS_PER_CALL: usize = 10_000;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -45,7 +45,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/tmpchannel/subscriber_set", temp_subscriber_set)
 }
 
-/// Every flag of the record: one that is not given is 0.
+/// Parses all channel flags. A missing flag is `false`.
 pub(super) fn parse_flags(fields: &Fields) -> Result<ChannelFlags, HttpError> {
     Ok(ChannelFlags {
         large: fields.boolean("large")?,
@@ -61,7 +61,10 @@ async fn set_flags(api: &Api, channel: ChannelKey, flags: ChannelFlags) -> Resul
     call_expect_done(api, ApiRequest::SetChannel { channel, flags }).await
 }
 
-/// Long additions and removals go in parts, each within the deadline of a call; a list that is put in another's place changes at once.
+/// Applies a change to one of a channel's lists.
+///
+/// Large additions and removals are split into several calls, so that each finishes within the call timeout. A
+/// replacement is not split, so that it takes effect atomically.
 async fn change_list(api: &Api, channel: ChannelKey, list: ListKind, change: ListChange) -> Result<(), HttpError> {
     let (uids, make_change): (_, fn(Vec<Text>) -> ListChange) = match change {
         ListChange::Add(uids) => (uids, ListChange::Add),
@@ -79,7 +82,7 @@ async fn handle_list_change(api: &Api, channel: ChannelParam, list: ListKind, ch
     change_list(api, channel.into_key(), list, change).await.map(super::ok_response)
 }
 
-/// POST /channel
+/// Handles `POST /channel`: creates or updates a channel, and optionally adds or replaces its members.
 pub async fn create(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = ChannelParam::from_fields(&fields)?.require_type()?.reject_reserved_chars()?.into_key();
@@ -87,7 +90,7 @@ pub async fn create(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let (flags, reset) = (parse_flags(&fields)?, fields.flag("reset")?);
     let is_person = channel.kind == channel_type::PERSON;
     if is_person && !uids.is_empty() {
-        return Err(HttpError::new("a person channel (channel_type 1) has no subscribers"));
+        return Err(HttpError::new("a person channel (channel_type 1) cannot have subscribers"));
     }
     set_flags(&api, channel.clone(), flags).await?;
     if !is_person && (reset || !uids.is_empty()) {
@@ -97,20 +100,20 @@ pub async fn create(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     Ok(response::ok())
 }
 
-/// POST /channel/info
+/// Handles `POST /channel/info`: replaces all flags of a channel.
 pub async fn update(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = ChannelParam::from_fields(&fields)?.require_type()?.into_key();
     set_flags(&api, channel, parse_flags(&fields)?).await.map(super::ok_response)
 }
 
-/// POST /channel/delete
+/// Handles `POST /channel/delete`: disbands a channel.
 pub async fn disband(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let channel = ChannelParam::from_fields(&Fields::parse(&body)?)?.reject_person_channel()?.into_key();
     call_expect_done(&api, ApiRequest::Disband { channel }).await.map(super::ok_response)
 }
 
-/// The channel whose members change: a group, unless said otherwise.
+/// Parses the channel of a membership change. The type defaults to group.
 fn parse_group_channel(fields: &Fields) -> Result<ChannelParam, HttpError> {
     let mut channel = ChannelParam::from_fields(fields)?.reject_reserved_chars()?.reject_person_channel()?;
     if channel.kind == 0 {
@@ -119,7 +122,7 @@ fn parse_group_channel(fields: &Fields) -> Result<ChannelParam, HttpError> {
     Ok(channel)
 }
 
-/// POST /channel/subscriber_add
+/// Handles `POST /channel/subscriber_add`: adds members, or replaces all members if `reset` is 1.
 pub async fn subscriber_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = parse_group_channel(&fields)?;
@@ -131,7 +134,7 @@ pub async fn subscriber_add(State(api): State<Arc<Api>>, body: Bytes) -> Handler
     handle_list_change(&api, channel, ListKind::Members, change).await
 }
 
-/// POST /channel/subscriber_remove
+/// Handles `POST /channel/subscriber_remove`: removes the given members.
 pub async fn subscriber_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = parse_group_channel(&fields)?;
@@ -139,61 +142,61 @@ pub async fn subscriber_remove(State(api): State<Arc<Api>>, body: Bytes) -> Hand
         .await
 }
 
-/// POST /channel/subscriber_remove_all
+/// Handles `POST /channel/subscriber_remove_all`: removes all members.
 pub async fn subscriber_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let channel = ChannelParam::from_fields(&Fields::parse(&body)?)?.require_type()?.reject_person_channel()?;
     handle_list_change(&api, channel, ListKind::Members, ListChange::Set(Vec::new())).await
 }
 
-/// POST /channel/blacklist_add
+/// Handles `POST /channel/blacklist_add`: adds users to the deny list.
 pub async fn blacklist_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = ChannelParam::from_fields(&fields)?.require_type()?;
     handle_list_change(&api, channel, ListKind::Denied, ListChange::Add(required_uids(&fields, "uids")?)).await
 }
 
-/// POST /channel/blacklist_remove
+/// Handles `POST /channel/blacklist_remove`: removes users from the deny list.
 pub async fn blacklist_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = ChannelParam::from_fields(&fields)?.require_type()?;
     handle_list_change(&api, channel, ListKind::Denied, ListChange::Remove(required_uids(&fields, "uids")?)).await
 }
 
-/// POST /channel/blacklist_set
+/// Handles `POST /channel/blacklist_set`: replaces the deny list.
 pub async fn blacklist_set(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     replace_list(&api, &body, ListKind::Denied).await
 }
 
-/// POST /channel/blacklist_remove_all
+/// Handles `POST /channel/blacklist_remove_all`: clears the deny list.
 pub async fn blacklist_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     clear_list(&api, &body, ListKind::Denied).await
 }
 
-/// POST /channel/whitelist_add
+/// Handles `POST /channel/whitelist_add`: adds users to the allow list.
 pub async fn whitelist_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = ChannelParam::from_fields(&fields)?.require_type()?.reject_reserved_chars()?;
     handle_list_change(&api, channel, ListKind::Allowed, ListChange::Add(required_uids(&fields, "uids")?)).await
 }
 
-/// POST /channel/whitelist_remove
+/// Handles `POST /channel/whitelist_remove`: removes users from the allow list.
 pub async fn whitelist_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel = ChannelParam::from_fields(&fields)?.require_type()?.reject_reserved_chars()?;
     handle_list_change(&api, channel, ListKind::Allowed, ListChange::Remove(required_uids(&fields, "uids")?)).await
 }
 
-/// POST /channel/whitelist_set
+/// Handles `POST /channel/whitelist_set`: replaces the allow list.
 pub async fn whitelist_set(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     replace_list(&api, &body, ListKind::Allowed).await
 }
 
-/// POST /channel/whitelist_remove_all
+/// Handles `POST /channel/whitelist_remove_all`: clears the allow list.
 pub async fn whitelist_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     clear_list(&api, &body, ListKind::Allowed).await
 }
 
-/// The list becomes what the body says, perhaps nobody.
+/// Replaces a list with the `uids` field of the body, which may be empty.
 async fn replace_list(api: &Api, body: &[u8], list: ListKind) -> HandlerResult {
     let fields = Fields::parse(body)?;
     let channel = ChannelParam::from_fields(&fields)?;
@@ -206,10 +209,10 @@ async fn clear_list(api: &Api, body: &[u8], list: ListKind) -> HandlerResult {
     handle_list_change(api, channel, list, ListChange::Set(Vec::new())).await
 }
 
-/// An entry of a list as back ends know it.
+/// A list entry in upstream's JSON format (http-api 6.9).
 #[derive(Serialize)]
 pub(super) struct ListEntryJson {
-    /// The reference's row number: FNV-1a of the uid.
+    /// The FNV-1a hash of the uid, which upstream uses as the row id.
     id: u64,
     uid: String,
     created_at: String,
@@ -224,7 +227,7 @@ impl From<ListEntry> for ListEntryJson {
     }
 }
 
-/// GET /channel/whitelist
+/// Handles `GET /channel/whitelist`: returns the whole allow list, or one page of it if `limit` is given.
 pub async fn whitelist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     if params.get("limit").is_some() {
@@ -255,12 +258,12 @@ pub async fn whitelist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
             reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
         }
         if all_entries.len() >= FULL_LIST_ENTRIES_MAX {
-            return Err(HttpError::new(format!("the list has more than {FULL_LIST_ENTRIES_MAX} entries")));
+            return Err(HttpError::new(format!("the list has more than {FULL_LIST_ENTRIES_MAX} entries; use limit and after to read it in pages")));
         }
     }
 }
 
-/// POST /tmpchannel/subscriber_set
+/// Handles `POST /tmpchannel/subscriber_set`: replaces the members of a temporary channel.
 pub async fn temp_subscriber_set(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel =

@@ -1,4 +1,5 @@
-//! Which node leads what, where clients belong, and whether this node serves (http-api 10, docs/operations/cluster.md).
+//! Routes for client address discovery (http-api 10), health probes, cluster status and leadership transfer
+//! (docs/operations/cluster.md).
 
 use super::super::input::parse_text_list;
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, node, response};
@@ -31,7 +32,8 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/cluster/transfer", transfer)
 }
 
-/// The node that a request names, unless that is this one or 0.
+/// Resolves a node id from a request. Returns `None` if `id` is 0 or the local node, and an error if the node is
+/// unknown.
 pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId)>, HttpError> {
     if id == 0 || id == api.node_id {
         return Ok(None);
@@ -39,12 +41,13 @@ pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId
     let remote = api.cluster.as_deref().and_then(|cluster| Some((cluster, cluster.find_remote_node(id)?)));
     remote.map(Some).ok_or_else(|| {
         let ids = api.cluster.as_ref().map(|cluster| Vec::from_iter(cluster.nodes().iter().map(|node| node.0)));
-        let members = ids.map_or_else(String::new, |ids| format!(" of the nodes {ids:?}"));
-        HttpError::new(format!("no such node as {id}; this is node {}{members}", api.node_id))
+        let members = ids.map_or_else(String::new, |ids| format!(" in a cluster with nodes {ids:?}"));
+        HttpError::new(format!("node {id} does not exist; this is node {}{members}", api.node_id))
     })
 }
 
-/// The node that leads each slot, or 0.
+/// Returns the id of each slot's leader node, indexed by slot, with 0 for a slot without a leader. Returns `None` if
+/// the shard that provides the routes does not respond.
 pub(super) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
     let Some(cluster) = &api.cluster else { return Some(vec![api.node_id; usize::from(SLOTS)]) };
     Some(cluster.routes().await?.iter().map(|route| route.leader.node().0.into()).collect())
@@ -52,10 +55,14 @@ pub(super) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
 
 async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {
     let Some((cluster, node)) = remote_node(api, id)? else { return Ok(api.addresses.clone()) };
-    cluster.addresses(node).await.ok_or_else(|| HttpError::new(format!("node {node} cannot be reached")))
+    cluster.addresses(node).await.ok_or_else(|| HttpError::new(format!("node {node} is unreachable")))
 }
 
-/// The users by where they connect best, in at least one group. Any node serves them, so this one stands in for a leader that is missing.
+/// Groups `uids` by the node that they should connect to, and returns each group with that node's addresses. The result
+/// has at least one group.
+///
+/// The preferred node is the leader of the uid's slot, unless the query specifies a node. Any node can serve any user,
+/// so the local node is used if the leader is unknown or unreachable.
 async fn group_uids_by_node<'a>(
     api: &Api,
     params: &Params,
@@ -67,7 +74,7 @@ async fn group_uids_by_node<'a>(
     };
     if let Some(node_id_param) = ["node_id", "nodeId", "nodeID"].iter().find_map(|name| params.get(name)) {
         let id = node_id_param.parse().ok().filter(|id| *id != 0);
-        let id = id.ok_or_else(|| HttpError::new(format!("no such node; this is node {}", api.node_id)))?;
+        let id = id.ok_or_else(|| HttpError::new(format!("node_id must be a positive integer; this is node {}", api.node_id)))?;
         return Ok(vec![(select_addresses(node_addresses(api, id).await?), uids)]);
     }
     if uids.is_empty() || api.cluster.is_none() {
@@ -85,14 +92,14 @@ async fn group_uids_by_node<'a>(
     Ok(groups)
 }
 
-/// GET /route
+/// Handles `GET /route`: returns the addresses that a client should connect to.
 async fn route(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let uid = params.get("uid").filter(|uid| !uid.is_empty());
     Ok(response::raw(&group_uids_by_node(&api, &params, Vec::from_iter(uid)).await?[0].0))
 }
 
-/// POST /route/batch
+/// Handles `POST /route/batch`: groups a list of uids by the addresses that they should connect to.
 async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> HandlerResult {
     let texts = parse_text_list(&body, limits::LIST_CHANGE_MAX)?;
     let uids = texts.iter().map(|uid| uid.as_str()).collect();
@@ -104,8 +111,10 @@ async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Hand
     Ok(response::raw(&groups.collect::<Vec<_>>()))
 }
 
-/// Why the node does not serve; or else what its cluster lacks. Some slots without a leader are no reason to send clients elsewhere: they
-/// have none there either.
+/// Checks whether the node is ready. Returns `(name, message)` warnings about the cluster if it is, and the reason if
+/// it is not.
+///
+/// The node stays ready if only some slots have no leader, because other nodes could not serve those slots either.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
     if let Some(reason) =
         api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason())
@@ -113,41 +122,43 @@ pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, Stri
         return Err(reason);
     }
     let Some(cluster) = &api.cluster else { return Ok(Vec::new()) };
-    let slots_warning = match cluster.count_leaderless_slots().await.ok_or("a shard does not answer")? {
+    let slots_warning = match cluster.count_leaderless_slots().await.ok_or("a shard is not responding")? {
         0 => None,
         n if n < usize::from(SLOTS) => Some(("slots", format!("{n} of {SLOTS} slots have no leader"))),
         _ => return Err("no slot has a leader".to_owned()),
     };
     let unlinked = cluster.unlinked_nodes();
     let links_warning =
-        (!unlinked.is_empty()).then(|| ("links", format!("there is no link to the nodes {unlinked:?}")));
+        (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
     Ok(links_warning.into_iter().chain(slots_warning).collect())
 }
 
-/// What `/health` says of a node that does not serve.
+/// Builds the `/health` response of a node that is not ready (HTTP 500).
 pub fn unhealthy_response(reason: &str) -> Response {
     response::json(StatusCode::INTERNAL_SERVER_ERROR, &json!({"status": "error", "message": reason}))
 }
 
-/// The same of `/readyz`.
+/// Builds the `/readyz` response of a node that is not ready (HTTP 503).
 pub fn not_ready_response(reason: &str) -> Response {
     response::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"ready": false, "reason": reason}))
 }
 
-/// GET /health
+/// Handles `GET /health`: the readiness probe in upstream's format.
 async fn health(State(api): State<Arc<Api>>) -> Response {
     check_readiness(&api)
         .await
         .map_or_else(|reason| unhealthy_response(&reason), |_| response::raw(&json!({"status": "ok"})))
 }
 
-/// GET /healthz: the process lives.
+/// Handles `GET /healthz`: the liveness probe, which always succeeds.
 async fn healthz() -> Response {
     response::raw(&json!({"status": "ok"}))
 }
 
-/// GET /readyz: whether to send clients here. A node that refuses messages for want of space still serves its clients all else: so it
-/// stays ready, and says so.
+/// Handles `GET /readyz`: reports whether clients should be sent to this node.
+///
+/// A node that rejects messages because its disk is full can still serve other requests, so it stays ready and reports
+/// a warning.
 async fn readyz(State(api): State<Arc<Api>>) -> Response {
     match check_readiness(&api).await {
         Ok(warnings) => {
@@ -182,7 +193,7 @@ fn node_json(id: u64, peer_addr: &str, info: Result<ProcessInfo, String>) -> Val
 
 fn cluster_slot_json(report: ClusterReport) -> Value {
     let stored = report.stored.map(|mut state| {
-        // Whoever asks has the token, and could try secrets against its fingerprint.
+        // Hide the token's fingerprint, which could be used to test guesses. The caller already has the token.
         state.settings.remove("managerToken");
         let members =
             state.identity.members.iter().map(|member| json!({"id": member.node.0, "peer_addr": member.addr}));
@@ -197,7 +208,9 @@ fn cluster_slot_json(report: ClusterReport) -> Value {
     json!({"leader_id": report.leader.map_or(0, |node| node.0), "voters": voters, "stored": stored})
 }
 
-/// GET /cluster/status: as this node sees it. It needs no majority, since it is wanted most when there is none.
+/// Handles `GET /cluster/status`: returns this node's view of the cluster.
+///
+/// The route works without a quorum, because operators need it most when quorum is lost.
 async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
     let mut tasks = JoinSet::new();
     if let Some(cluster) = &api.cluster {
@@ -206,7 +219,7 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
             tasks.spawn(async move {
                 let info = match peer.up {
                     Some(_) => cluster.call(peer.node, &ClusterRpc::ProcessInfo).await.map_err(|error| error.msg),
-                    None => Err(peer.last_error.unwrap_or_else(|| "it has not dialled this node".to_owned())),
+                    None => Err(peer.last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned())),
                 };
                 node_json(peer.node.0.into(), &peer.addr, info)
             });
@@ -232,19 +245,19 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
     Ok(response::raw(&status))
 }
 
-/// POST /cluster/transfer
+/// Handles `POST /cluster/transfer`: transfers the leadership of a slot to the given node.
 async fn transfer(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let slot = u16::try_from(fields.u64("slot")?).ok().filter(|slot| fields.has("slot") && *slot < SLOTS);
-    let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required: a number from 0 to {}", SLOTS - 1)))?;
+    let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {}", SLOTS - 1)))?;
     let to = u16::try_from(fields.u64("node_id")?).ok().filter(|id| *id != 0);
-    let to = to.ok_or_else(|| HttpError::new("node_id is required: the node that is to lead the slot"))?;
+    let to = to.ok_or_else(|| HttpError::new("node_id is required and must be the id of the slot's new leader"))?;
     remote_node(&api, to.into())?;
     call_expect_done(&api, ApiRequest::TransferSlot { slot: SlotId(slot), to: NodeId(to) }).await?;
     Ok(response::ok())
 }
 
-/// Nothing of a node alone.
+/// Returns the cluster gauges. A standalone node has none.
 pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
     let Some((cluster, leaders)) = api.cluster.as_ref().zip(slot_leaders(api).await) else { return Vec::new() };
     let gauge = |name: &str, help, value: usize| {
@@ -252,9 +265,9 @@ pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
     };
     let count_led_by = |node| leaders.iter().filter(|id| **id == node).count();
     vec![
-        gauge("nodes", "Members of the cluster.", cluster.peers.status().len() + 1),
-        gauge("nodes_unlinked", "Members to which this node has no link.", cluster.unlinked_nodes().len()),
+        gauge("nodes", "Nodes in the cluster.", cluster.peers.status().len() + 1),
+        gauge("nodes_unlinked", "Cluster nodes to which this node has no link.", cluster.unlinked_nodes().len()),
         gauge("slots_led", "Slots that this node leads.", count_led_by(api.node_id)),
-        gauge("slots_leaderless", "Slots without a leader that this node reaches.", count_led_by(0)),
+        gauge("slots_leaderless", "Slots that have no leader reachable from this node.", count_led_by(0)),
     ]
 }

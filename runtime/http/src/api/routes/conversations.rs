@@ -1,4 +1,4 @@
-//! Conversations (http-api 7).
+//! Routes that list a user's conversations and move their read cursors (http-api 7).
 
 use super::super::streaming;
 use super::{
@@ -15,7 +15,7 @@ use wukong_api::limits;
 use wukong_hooks::message::ConversationItem;
 use wukong_proto::Text;
 
-/// Messages per channel of syncByChannels when the caller gives no number.
+/// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -40,7 +40,7 @@ async fn fetch_conversations(api: &Api, request: ApiRequest) -> HandlerResult {
     }
 }
 
-/// POST /conversation/sync
+/// Handles `POST /conversation/sync`: returns a user's conversations with their recent messages.
 pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let request = ConversationSync {
@@ -56,7 +56,8 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     fetch_conversations(&api, ApiRequest::ConversationSync(request)).await
 }
 
-/// `id:type:seq` joined by `|`. The id may hold colons; what does not parse is left out.
+/// Parses `last_msg_seqs`, a list of `id:type:seq` entries separated by `|`. The id may contain colons. Malformed
+/// entries are skipped.
 fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     let parse_entry = |entry: &str| {
         let mut parts = entry.rsplitn(3, ':');
@@ -66,7 +67,7 @@ fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     text.split('|').filter_map(parse_entry).collect()
 }
 
-/// POST /conversation/syncByChannels
+/// Handles `POST /conversation/syncByChannels`: returns a user's conversations for the given channels.
 pub async fn sync_by_channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let uid = Text::from(fields.required("uid")?);
@@ -84,7 +85,7 @@ pub async fn sync_by_channels(State(api): State<Arc<Api>>, body: Bytes) -> Handl
     fetch_conversations(&api, ApiRequest::SyncByChannels { uid, channels, msg_count }).await
 }
 
-/// Element of the answer of `/conversation/channels`.
+/// An element of the `/conversation/channels` response.
 #[derive(Serialize)]
 struct ChannelJson<'a> {
     channel_id: &'a str,
@@ -97,7 +98,7 @@ impl<'a> From<&'a ChannelKey> for ChannelJson<'a> {
     }
 }
 
-/// POST /conversation/channels
+/// Handles `POST /conversation/channels`: lists the channels in which a user has a conversation.
 pub async fn channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let uid = Text::from(Fields::parse(&body)?.required("uid")?);
     match call_shard(&api, ApiRequest::ConversationChannels { uid }).await? {
@@ -113,19 +114,19 @@ async fn move_cursor(api: &Api, fields: &Fields<'_>, to: CursorMove) -> HandlerR
     call_expect_done(api, request).await.map(super::ok_response)
 }
 
-/// POST /conversations/clearUnread
+/// Handles `POST /conversations/clearUnread`: marks a conversation as read.
 pub async fn clear_unread(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     move_cursor(&api, &Fields::parse(&body)?, CursorMove::Clear).await
 }
 
-/// POST /conversations/setUnread
+/// Handles `POST /conversations/setUnread`: sets the unread count of a conversation.
 pub async fn set_unread(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let unread = u64::try_from(fields.i64("unread")?).map_err(|_| HttpError::new("unread must not be negative"))?;
     move_cursor(&api, &fields, CursorMove::Unread(unread)).await
 }
 
-/// POST /conversations/delete
+/// Handles `POST /conversations/delete`: removes a conversation from a user's list.
 pub async fn delete(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     move_cursor(&api, &Fields::parse(&body)?, CursorMove::Delete).await
 }

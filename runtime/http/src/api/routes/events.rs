@@ -1,4 +1,4 @@
-//! Events of messages (http-api 5).
+//! Routes for message events, which update a message after it was sent, for example to stream AI output (http-api 5).
 
 use super::{Api, Fields, HandlerResult, HttpError, RouteTable, call_shard, response, unexpected_response};
 use axum::extract::State;
@@ -13,7 +13,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.post("/message/event", append).post("/message/eventsync", sync)
 }
 
-/// POST /message/event
+/// Handles `POST /message/event`: appends an event to a message.
 pub async fn append(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let request = EventRequest {
@@ -46,7 +46,7 @@ pub async fn append(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     }
 }
 
-/// POST /message/eventsync
+/// Handles `POST /message/eventsync`: returns the event lanes of a message that changed after `from_msg_event_seq`.
 pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let limit = match fields.i64("limit")? {

@@ -1,4 +1,4 @@
-//! The last calls to receivers, and one to try a webhook with (docs/guide/hooks.md).
+//! Routes that list recent calls to hook receivers and send test events to webhooks (docs/guide/hooks.md).
 
 use super::rpc::ApiRpc;
 use super::{Api, HandlerResult, RouteTable, response};
@@ -18,12 +18,13 @@ fn call_json(api: &Api, call: &CallRecord) -> Value {
     })
 }
 
-/// Those of this node.
+/// Returns this node's recent hook calls as JSON.
 pub(super) fn local_calls(api: &Api) -> Vec<Value> {
     api.hooks.hub.iter().flat_map(|hub| hub.recent_calls()).map(|call| call_json(api, &call)).collect()
 }
 
-/// GET /hooks/calls. `/hooks` warns of nodes that do not answer.
+/// Handles `GET /hooks/calls`: lists the recent hook calls of all nodes, newest first. Nodes that do not respond are
+/// skipped; `/hooks` warns about them.
 async fn list(State(api): State<Arc<Api>>) -> HandlerResult {
     let mut calls = local_calls(&api);
     if let Some(cluster) = &api.cluster {
@@ -34,7 +35,7 @@ async fn list(State(api): State<Arc<Api>>) -> HandlerResult {
     Ok(response::raw(&calls))
 }
 
-/// POST /hooks/test
+/// Handles `POST /hooks/test`: sends a test event to each webhook and returns the results.
 async fn test_webhooks(State(api): State<Arc<Api>>) -> HandlerResult {
     let calls = match &api.hooks.hub {
         Some(hub) => hub.test_webhooks().await,

@@ -1,4 +1,4 @@
-//! How receivers do, and their dead letters (docs/guide/hooks.md).
+//! Routes that report the state of hook receivers and manage their dead letters (docs/guide/hooks.md).
 
 use super::rpc::ApiRpc;
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
@@ -22,29 +22,33 @@ use wukong_hooks::Hub;
 use wukong_net::rpc::RpcError;
 use wukong_util::time_format::rfc3339;
 
-/// Letters of a page unless the caller says otherwise, and that are changed at once.
+/// The default number of dead letters per page, and the number that a bulk retry or drop processes concurrently.
 const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
-/// Pages that one request with `all` changes.
+/// The maximum number of pages that one retry or drop request with `all` processes.
 const BULK_PAGES_MAX: usize = 100;
-/// Between two looks whether all nodes have the receivers of this one.
+/// How often the node checks that all nodes have the same hook receivers.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Writes the body of the call that tells of an item.
+/// Encodes a hook item as the body of the call that delivers it.
 type BodyEncoder = Box<dyn Fn(&HookItem) -> io::Result<Vec<u8>> + Send + Sync>;
 
-/// What these routes need to know of the node.
+/// The node components and settings that the `/hooks` routes need.
 pub struct HookContext {
+    /// The number of shards on this node.
     pub shard_count: u8,
+    /// The total number of slots.
     pub slot_count: u16,
-    /// What operators call a receiver.
+    /// Returns the display name of a receiver.
     pub receiver_name: Box<dyn Fn(Receiver) -> String + Send + Sync>,
+    /// Encodes a hook item as a JSON call body. Used to show the contents of a dead letter.
     pub encode_body: BodyEncoder,
+    /// The hub that calls the receivers. `None` in tests that run without a node.
     pub hub: Option<Arc<Hub>>,
 }
 
 impl Default for HookContext {
-    /// There is nobody to ask.
+    /// Returns a context without shards, slots or receivers.
     fn default() -> Self {
         Self {
             shard_count: 0,
@@ -72,7 +76,7 @@ async fn query_hooks(api: &Api, request: HookRequest) -> Result<HookReport, Http
     }
 }
 
-/// Feeds and checkers with the names of their receivers, each added up over shards or nodes.
+/// The states of feeds and interceptors, summed over shards or nodes. Each state is paired with its receiver's name.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ReceiverStates {
     feeds: Vec<(String, FeedState)>,
@@ -95,7 +99,8 @@ impl ReceiverStates {
         Ok(sum)
     }
 
-    /// Of all nodes that answer, with a warning for each other one and for each receiver that a node lacks.
+    /// Sums the states of all nodes that respond. Also returns a warning for each node that does not respond, and for
+    /// each feed or interceptor that is missing on a node.
     async fn collect_cluster(api: &Api) -> Result<(Self, Vec<String>), HttpError> {
         let local = Self::collect_local(api).await?;
         let Some(cluster) = &api.cluster else { return Ok((local, Vec::new())) };
@@ -103,29 +108,31 @@ impl ReceiverStates {
         responses.insert(cluster.node(), Ok(local));
         let (mut sum, mut warnings, mut roles) = (Self::default(), Vec::new(), BTreeMap::new());
         for node in cluster.nodes() {
-            match responses.remove(&node).unwrap_or_else(|| Err(RpcError::new("there is no link to it"))) {
+            match responses.remove(&node).unwrap_or_else(|| Err(RpcError::new("no link to the node"))) {
                 Ok(mut states) => {
                     let errors = states.feeds.iter_mut().map(|(_, f)| &mut f.error);
                     let errors = errors.chain(states.interceptors.iter_mut().map(|(_, state)| &mut state.error));
-                    errors.filter(|e| !e.is_empty()).for_each(|e| *e = format!("at node {node}: {e}").into());
+                    errors.filter(|e| !e.is_empty()).for_each(|e| *e = format!("node {node}: {e}").into());
                     roles.insert(node, states.roles());
                     sum.add(states);
                 }
-                Err(error) => warnings.push(format!("the receivers of node {node} are not counted: {}", error.msg)),
+                Err(error) => warnings.push(format!("the totals do not include node {node}: {}", error.msg)),
             }
         }
         for (node, node_roles) in roles {
             let missing_role_warning = |role| {
-                format!("node {node} does not {role}, as others do: give all nodes the same webhooks and plugins")
+                format!("node {node} does not {role}, unlike other nodes; use the same webhooks and plugins on all nodes")
             };
             warnings.extend((&sum.roles() - &node_roles).into_iter().map(missing_role_warning));
         }
         Ok((sum, warnings))
     }
 
+    /// Describes each feed and interceptor as a verb phrase. The phrases are compared between nodes and used in
+    /// warnings.
     fn roles(&self) -> BTreeSet<String> {
-        let feed_roles = self.feeds.iter().map(|(name, f)| format!("tell {name} of {}", f.feed.kind.event()));
-        feed_roles.chain(self.interceptors.iter().map(|(name, _)| format!("ask {name}"))).collect()
+        let feed_roles = self.feeds.iter().map(|(name, f)| format!("send {} events to {name}", f.feed.kind.event()));
+        feed_roles.chain(self.interceptors.iter().map(|(name, _)| format!("call interceptor {name}"))).collect()
     }
 
     fn add(&mut self, other: Self) {
@@ -147,7 +154,9 @@ impl ReceiverStates {
     }
 }
 
-/// Logs each warning of `/hooks` when it is new. Webhooks and plugins come to one node after the other, so no start can insist on them.
+/// Periodically compares the hook receivers of all nodes and logs each new `/hooks` warning.
+///
+/// A mismatch cannot be a startup error, because webhooks and plugins are rolled out one node at a time.
 pub async fn run_receiver_comparison(api: Arc<Api>) {
     let mut logged = Vec::new();
     loop {
@@ -158,7 +167,7 @@ pub async fn run_receiver_comparison(api: Arc<Api>) {
             warnings
                 .iter()
                 .filter(|warning| !logged.contains(*warning))
-                .for_each(|warning| tracing::warn!("{warning}"));
+                    .for_each(|warning| tracing::warn!(%warning, "hook receivers may differ between nodes"));
             logged = warnings;
         }
     }
@@ -187,7 +196,7 @@ fn add_interceptor(sum: &mut InterceptorState, state: &InterceptorState) {
     }
 }
 
-/// GET /hooks
+/// Handles `GET /hooks`: returns the state of all feeds and interceptors, summed over the cluster.
 async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
     let (ReceiverStates { feeds, interceptors }, warnings) = ReceiverStates::collect_cluster(&api).await?;
     let feeds = feeds.iter().map(|(name, f)| {
@@ -210,7 +219,9 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
     Ok(response::raw(&result))
 }
 
-/// The same of this node for /metrics; nothing unless all shards answer, since a smaller sum would look like a restart.
+/// Returns this node's feed and interceptor metrics.
+///
+/// Returns no metrics if a shard does not respond, because a partial sum would look like a counter reset.
 pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
     let Ok(ReceiverStates { feeds, interceptors }) = ReceiverStates::collect_local(api).await else {
         return Vec::new();
@@ -229,25 +240,25 @@ pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
     let counter = |name: &str, help| Metric::counter(format_args!("wukongim_{name}"), help);
     let gauge = |name: &str, help| Metric::gauge(format!("wukongim_{name}"), help);
     vec![
-        per_feed(gauge("feed_waiting", "Items that are owed, at least."), |f| f.pending),
-        per_feed(gauge("feed_failing", "1 when the last call failed."), |f| u64::from(!f.error.is_empty())),
-        per_feed(counter("feed_calls", "Calls to the receiver."), |f| f.counts.calls),
-        per_feed(counter("feed_failed_calls", "Calls that did not succeed."), |f| f.counts.failed_calls),
+        per_feed(gauge("feed_waiting", "Items pending delivery to the receiver (a lower bound)."), |f| f.pending),
+        per_feed(gauge("feed_failing", "1 if the last call to the receiver failed, otherwise 0."), |f| u64::from(!f.error.is_empty())),
+        per_feed(counter("feed_calls", "Calls made to the receiver."), |f| f.counts.calls),
+        per_feed(counter("feed_failed_calls", "Failed calls to the receiver."), |f| f.counts.failed_calls),
         per_feed(counter("feed_accepted", "Items that the receiver accepted."), |f| f.counts.accepted),
         per_feed(counter("feed_dead_lettered", "Items that became dead letters."), |f| f.counts.dead_lettered),
-        per_feed(counter("feed_lost", "Items that were given up without a dead letter."), |f| f.counts.lost),
-        per_interceptor(gauge("interceptor_breaker_open", "1 while it is asked only now and then."), |state| {
+        per_feed(counter("feed_lost", "Items dropped without becoming dead letters."), |f| f.counts.lost),
+        per_interceptor(gauge("interceptor_breaker_open", "1 if the interceptor's circuit breaker is open, otherwise 0."), |state| {
             state.breaker_open.into()
         }),
-        per_interceptor(counter("interceptor_allowed", "Questions that it answered with yes."), |state| state.allowed),
-        per_interceptor(counter("interceptor_denied", "Questions that it answered with no."), |state| state.denied),
-        per_interceptor(counter("interceptor_unanswered", "Questions without its answer."), |state| state.unanswered),
+        per_interceptor(counter("interceptor_allowed", "Checks that the interceptor allowed."), |state| state.allowed),
+        per_interceptor(counter("interceptor_denied", "Checks that the interceptor denied."), |state| state.denied),
+        per_interceptor(counter("interceptor_unanswered", "Checks whose call failed or was skipped."), |state| state.unanswered),
     ]
 }
 
 fn parse_dead_letter_id(api: &Api, text: &str) -> Result<DeadLetterId, HttpError> {
     let id: DeadLetterId = text.parse().map_err(HttpError::new)?;
-    let unknown = || HttpError::new("no dead letter has this id: `wukongim hooks list` shows them");
+    let unknown = || HttpError::new("dead letter not found; run `wukongim hooks list` to see the ids");
     if id.slot.0 < api.hooks.slot_count { Ok(id) } else { Err(unknown()) }
 }
 
@@ -259,14 +270,15 @@ fn format_cursor(next: Option<DeadLetterId>) -> String {
     next.map(|id| id.to_string()).unwrap_or_default()
 }
 
-/// Letters in the order of their ids.
+/// A page of dead letters, ordered by id.
 struct DeadLetterPage<T> {
     dead_letters: Vec<T>,
-    /// More may follow this one.
+    /// The cursor for the next page, or `None` if there are no more dead letters.
     next: Option<DeadLetterId>,
 }
 
-/// Letters can be large, so only what `keep` makes of each is held.
+/// Reads up to `limit` dead letters that follow `after`, slot by slot. Dead letters can be large, so only the result of
+/// `map` is retained for each.
 async fn read_page<T>(
     api: &Api,
     mut after: Option<DeadLetterId>,
@@ -310,7 +322,7 @@ fn dead_letter_json(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> Va
     })
 }
 
-/// GET /hooks/dead_letters
+/// Handles `GET /hooks/dead_letters`: returns one page of dead letters.
 async fn list_dead_letters(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let limit = match params.number("limit") {
@@ -324,7 +336,8 @@ async fn list_dead_letters(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResu
     Ok(response::raw(&json!({"items": page.dead_letters, "next": format_cursor(page.next)})))
 }
 
-/// GET /hooks/dead_letter
+/// Handles `GET /hooks/dead_letter`: returns one dead letter, with the call bodies of the items that are still
+/// readable.
 async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let id = parse_dead_letter_id(&api, Params::from_uri(&uri).required("id")?)?;
     let HookReport::DeadLetter(dead_letter, items) = query_hooks(&api, HookRequest::DeadLetter(id)).await? else {
@@ -336,17 +349,20 @@ async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult
     Ok(response::raw(&result))
 }
 
-/// POST /hooks/retry and /hooks/drop
+/// Handles `POST /hooks/retry` and `POST /hooks/drop`, for one dead letter or for all.
 async fn retry_or_drop(api: Arc<Api>, body: Bytes, make_request: fn(DeadLetterId) -> HookRequest) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let (count, next) = match (parse_cursor(&api, &fields.text("id")?)?, fields.boolean("all")?) {
         (Some(id), false) => call_shard(&api, ApiRequest::Hooks(make_request(id))).await.map(|_| (1, None))?,
         (None, true) => retry_or_drop_all(&api, parse_cursor(&api, &fields.text("after")?)?, make_request).await?,
-        _ => return Err(HttpError::new("give either the id of a dead letter, or all: true")),
+        _ => return Err(HttpError::new("specify either the id of a dead letter or all: true")),
     };
     Ok(response::raw(&json!({"status": 200, "count": count, "next": format_cursor(next)})))
 }
 
+/// Retries or drops up to `BULK_PAGES_MAX` pages of dead letters that follow `after`.
+///
+/// Returns the number of dead letters processed and the cursor to continue from, if any.
 async fn retry_or_drop_all(
     api: &Arc<Api>,
     mut after: Option<DeadLetterId>,
@@ -355,7 +371,7 @@ async fn retry_or_drop_all(
     let mut count = 0;
     for _ in 0..BULK_PAGES_MAX {
         let page = read_page(api, after, PAGE_SIZE_DEFAULT, |id, _| id).await?;
-        // At once, so that they share a sync.
+        // Run the calls concurrently, so that they share a disk sync.
         let mut tasks = JoinSet::new();
         for id in page.dead_letters {
             let api = api.clone();
@@ -364,7 +380,7 @@ async fn retry_or_drop_all(
         for response in tasks.join_all().await {
             match response {
                 Ok(_) => count += 1,
-                // Somebody else was quicker.
+                // Another request has already retried or dropped this dead letter.
                 Err(Refusal::Invalid(_)) => {}
                 Err(refusal) => return Err(refusal.into()),
             }

@@ -1,4 +1,4 @@
-//! Messages of another server (http-api 21.6).
+//! The route that imports messages from another server (http-api 21.6).
 
 use super::{Api, ChannelParam, Fields, HandlerResult, HttpError, RouteTable, call_expect_done, sends};
 use axum::extract::State;
@@ -14,12 +14,12 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.post("/message/import", import)
 }
 
-/// POST /message/import
+/// Handles `POST /message/import`: appends messages to a channel and preserves their seqs, ids and timestamps.
 async fn import(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let channel_param = ChannelParam::from_fields(&fields)?.require_type()?;
     let channel = stored_key_for_read("", &channel_param.id, channel_param.kind).map_err(|_| {
-        HttpError::new("channel_id is not that of a channel; a person channel is named by both, as a@b")
+        HttpError::new("invalid channel_id; the id of a person channel must contain both uids, as in a@b")
     })?;
     let messages = fields.objects("messages", limits::IMPORT_MESSAGES_MAX)?;
     let messages = messages.into_iter().map(|message| parse_record(&message.fields()?)).collect::<Result<_, _>>()?;

@@ -1,4 +1,5 @@
-//! What an operator looks at: all channels and people, where a message lies, how the slots do (docs/operations/console.md).
+//! Read-only routes for operators: they list channels and users, locate a message, and report the state of the slots
+//! (docs/operations/console.md).
 
 use super::cluster::{remote_node, slot_leaders};
 use super::lookups::{CURSOR_SEPARATOR, channel_from_query};
@@ -32,7 +33,7 @@ pub(super) fn inspector(api: &Api) -> Result<&Inspector, Refusal> {
     api.inspector.as_ref().ok_or(Refusal::Busy)
 }
 
-/// Asks the leaders of these slots, each once.
+/// Sends `inspection` to the leaders of `slots` and returns one response per leader node.
 async fn inspect<T: DeserializeOwned>(
     api: &Api,
     slots: Vec<SlotId>,
@@ -60,11 +61,12 @@ async fn inspect_all_slots<T: DeserializeOwned>(api: &Api, inspection: InspectRe
     inspect(api, (0..SLOTS).map(SlotId).collect(), inspection).await
 }
 
+/// Sends `inspection` to the leader of the slot that `id` hashes to.
 async fn inspect_slot_of(api: &Api, id: &str, inspection: InspectRequest) -> Result<Value, HttpError> {
     inspect(api, vec![slot_of(id, SLOTS)], inspection).await?.pop().ok_or_else(unexpected_response)
 }
 
-/// Parameters that fit into keys.
+/// Parses the query string. Rejects values that are too long to be part of a storage key.
 fn parse_params(uri: &Uri) -> Result<Params, HttpError> {
     match Params::from_uri(uri).into_pairs().iter().find(|(_, value)| value.len() > PARAM_BYTES_MAX) {
         Some((name, _)) => Err(HttpError::new(format!("{name} must be at most {PARAM_BYTES_MAX} bytes"))),
@@ -72,7 +74,7 @@ fn parse_params(uri: &Uri) -> Result<Params, HttpError> {
     }
 }
 
-/// GET /channels and /users
+/// Handles `GET /channels` and `GET /users`: returns one page, merged from all slots.
 async fn list(api: Arc<Api>, uri: Uri, make_inspection: fn(ListQuery) -> InspectRequest) -> HandlerResult {
     let params = parse_params(&uri)?;
     let limit = match params.number("limit") {
@@ -84,7 +86,7 @@ async fn list(api: Arc<Api>, uri: Uri, make_inspection: fn(ListQuery) -> Inspect
         .split_once(CURSOR_SEPARATOR)
         .and_then(|(kind, id)| Some(EntityKey::new(id, kind.parse().ok()?)));
     if after.is_none() && !params.text("after").is_empty() {
-        return Err(HttpError::new("after must be the `next` of the page before"));
+        return Err(HttpError::new("after must be the `next` value of the previous page"));
     }
     let pages =
         inspect_all_slots(&api, make_inspection(ListQuery { prefix: params.text("prefix").to_owned(), after, limit }))
@@ -94,20 +96,21 @@ async fn list(api: Arc<Api>, uri: Uri, make_inspection: fn(ListQuery) -> Inspect
     Ok(response::raw(&json!({"items": entries.into_iter().map(|(_, entry)| entry).collect::<Value>(), "next": next})))
 }
 
-/// GET /user/devices
+/// Handles `GET /user/devices`: lists a user's devices.
 async fn devices(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = parse_params(&uri)?;
     let uid = params.required("uid")?;
     Ok(response::raw(&inspect_slot_of(&api, uid, InspectRequest::Devices(uid.to_owned())).await?))
 }
 
-/// GET /user/membership
+/// Handles `GET /user/membership`: reports which lists of a channel contain a user, and the user's position in the
+/// channel.
 async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = parse_params(&uri)?;
     let (uid, channel) = (params.required("uid")?, channel_from_query(&params)?);
     let key = stored_key_for_read(uid, &channel.id, channel.kind)
-        .map_err(|_| HttpError::new("this uid can have no such channel_id"))?;
-    // Between two people the lists that count are those of the other one.
+        .map_err(|_| HttpError::new("channel_id is not valid for this uid"))?;
+    // In a person channel, the lists that apply to a user belong to the other user.
     let owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());
     let lists = InspectRequest::Lists { uid: uid.to_owned(), channel: EntityKey::new(owner, key.kind) };
     let Value::Object(mut result) = inspect_slot_of(&api, owner, lists).await? else {
@@ -118,7 +121,7 @@ async fn membership(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&result))
 }
 
-/// GET /message/locate
+/// Handles `GET /message/locate`: finds a message by its id or, if that fails, by its `client_msg_no`.
 async fn locate(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = parse_params(&uri)?;
     let id = params.required("id")?;
@@ -133,7 +136,8 @@ async fn locate(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&LocateResult { items: results.into_iter().flat_map(|result| result.items).collect(), complete }))
 }
 
-/// GET /cluster/slots: what each leader says. A slot whose leader does not answer is left out.
+/// Handles `GET /cluster/slots`: returns the state of each slot as reported by its leader. A slot is omitted if its
+/// leader does not respond.
 async fn slots(State(api): State<Arc<Api>>) -> HandlerResult {
     let mut reports = inspector(&api)?.slot_reports().await?;
     if let Some(cluster) = &api.cluster {
@@ -141,7 +145,7 @@ async fn slots(State(api): State<Arc<Api>>) -> HandlerResult {
             cluster.call_linked_nodes::<Vec<SlotReport>>(ApiRpc::Slots).await.into_values().flatten().flatten(),
         );
     }
-    // Two may have answered for a slot that has just moved.
+    // Two nodes may report the same slot just after a leader change. Keep the report with the highest epoch.
     reports.sort_by_key(|report| (report.slot, std::cmp::Reverse(report.epoch)));
     reports.dedup_by_key(|report| report.slot);
     let slot_json = |r: &SlotReport| {

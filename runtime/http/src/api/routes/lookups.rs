@@ -1,5 +1,5 @@
-//! Who is in a channel, what its flags are, and where a user is: pages for people and back ends that want to see what is stored. The
-//! reference has no such routes.
+//! Read-only routes that return a channel's flags and lists, and a user's channels (http-api 21.1 to 21.3). Upstream
+//! WuKongIM does not have these routes.
 
 use super::super::streaming::{self, ResponseReservation};
 use super::channels::{ENTRY_BYTES, ListEntryJson};
@@ -18,9 +18,9 @@ use wukong_api::store::lists::ListKind;
 use wukong_proto::Text;
 use wukong_util::time_format::rfc3339;
 
-/// Elements of a page when the caller gives no limit.
+/// The default number of items per page.
 const PAGE_SIZE_DEFAULT: u32 = 100;
-/// Between type and id of a channel that pages go on behind.
+/// Separates the channel type from the channel id in a pagination cursor.
 pub(super) const CURSOR_SEPARATOR: char = '-';
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -31,12 +31,13 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .get("/user/channels", user_channels)
 }
 
-/// The channel of a query. The lists and flags of a person stand under their uid.
+/// Parses `channel_id` and `channel_type` from the query. To address a user's own lists and flags, `channel_id` is the
+/// uid.
 pub(super) fn channel_from_query(params: &Params) -> Result<ChannelKey, HttpError> {
     let (id, kind) = (params.required("channel_id")?, params.required("channel_type")?);
     match kind.parse() {
         Ok(kind) if kind > 0 => Ok(ChannelKey { id: Text::from(id), kind }),
-        _ => Err(HttpError::new(format!("channel_type must be a number from 1 to 255, and is '{kind}'"))),
+        _ => Err(HttpError::new(format!("channel_type must be an integer from 1 to 255, got '{kind}'"))),
     }
 }
 
@@ -47,7 +48,7 @@ fn page_size(params: &Params) -> u32 {
     }
 }
 
-/// GET /channel/info
+/// Handles `GET /channel/info`: returns a channel's flags, list sizes and timestamps.
 pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let channel = channel_from_query(&Params::from_uri(&uri))?;
     let ApiResponse::Channel(record) = call_shard(&api, ApiRequest::ReadChannel { channel: channel.clone() }).await?
@@ -76,7 +77,7 @@ pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     })))
 }
 
-/// Elements, and behind which the next page begins: nothing after the last.
+/// Builds a response with one page of items. `next` is the cursor for the next page, and is empty on the last page.
 fn page_response<T: Serialize>(
     items: impl ExactSizeIterator<Item = T> + Send + 'static,
     next: &str,
@@ -87,7 +88,7 @@ fn page_response<T: Serialize>(
     streaming::json_list(prefix, items.map(|item| streaming::encode(&item)), "]}", reservation)
 }
 
-/// A page of one of the lists of a channel, by uid.
+/// Returns one page of a channel's member, deny or allow list, ordered by uid.
 pub(super) async fn list_page(api: &Api, params: &Params, list: ListKind) -> HandlerResult {
     let (channel, after, limit) = (channel_from_query(params)?, Text::from(params.text("after")), page_size(params));
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
@@ -100,12 +101,12 @@ pub(super) async fn list_page(api: &Api, params: &Params, list: ListKind) -> Han
     }
 }
 
-/// GET /channel/subscribers
+/// Handles `GET /channel/subscribers`: returns one page of the members.
 pub async fn subscribers(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     list_page(&api, &Params::from_uri(&uri), ListKind::Members).await
 }
 
-/// GET /channel/blacklist
+/// Handles `GET /channel/blacklist`: returns one page of the deny list.
 pub async fn blacklist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     list_page(&api, &Params::from_uri(&uri), ListKind::Denied).await
 }
@@ -116,7 +117,7 @@ struct ChannelJson {
     channel_type: u8,
 }
 
-/// As clients name it: a person channel by the other one.
+/// Returns the channel as the user `uid` sees it: the id of a person channel is the other user's uid.
 fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelJson {
     let id = match split(&channel.id).filter(|_| channel.kind == channel_type::PERSON) {
         Some((a, b)) if a == uid => b,
@@ -126,7 +127,7 @@ fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelJson {
     ChannelJson { channel_id: id.to_owned(), channel_type: channel.kind }
 }
 
-/// GET /user/channels
+/// Handles `GET /user/channels`: returns one page of the channels that a user belongs to.
 pub async fn user_channels(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let (uid, limit) = (params.required("uid")?, page_size(&params));
@@ -134,12 +135,12 @@ pub async fn user_channels(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResu
         "" => None,
         after => {
             let parts = after.split_once(CURSOR_SEPARATOR).and_then(|(kind, id)| Some((kind.parse().ok()?, id)));
-            let (kind, id) = parts.ok_or_else(|| HttpError::new("after must be the `next` of the page before"))?;
+            let (kind, id) = parts.ok_or_else(|| HttpError::new("after must be the `next` value of the previous page"))?;
             Some(ChannelKey { id: Text::from(id), kind })
         }
     };
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
-    // One more tells whether there is another page.
+    // Request one extra item to detect whether there is another page.
     let request = ApiRequest::UserChannels { uid: Text::from(uid), after, limit: limit + 1 };
     let ApiResponse::Channels(mut list) = call_shard(&api, request).await? else { return Err(unexpected_response()) };
     let more = list.len() > limit as usize;

@@ -1,4 +1,4 @@
-//! One handler per route, and the table of them (http-api 3).
+//! The route table (http-api 3) and the helpers shared by the handlers. Each submodule implements one group of routes.
 
 mod backup;
 mod bench;
@@ -46,12 +46,14 @@ use wukong_api::ids::channel_type;
 use wukong_api::limits;
 use wukong_proto::Text;
 
-/// The core answers within its own limit; this is for a shard that does not run at all.
+/// Added to the core's call timeout. The core enforces that timeout itself, so this margin expires only if the shard is
+/// not running at all.
 const CALL_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 type HandlerResult = Result<Response, HttpError>;
 
-/// The routes that are served, with the paths that end without a slash: one too many is redirected.
+/// The router, together with a list of its methods and paths. The list is used for trailing-slash redirects and the
+/// `Allow` header.
 #[derive(Default)]
 pub(super) struct RouteTable {
     pub router: Router<Arc<Api>>,
@@ -73,18 +75,19 @@ impl RouteTable {
         self.add(Method::POST, path, post(handler))
     }
 
-    /// All methods and, where the path has them, all parameters.
+    /// Adds a route that accepts all methods. `path` may contain parameters. The route is listed as `GET` in
+    /// `endpoints`.
     fn any<H: Handler<T, Arc<Api>>, T: 'static>(self, path: &'static str, handler: H) -> Self {
         self.add(Method::GET, path, any(handler))
     }
 
-    /// The paths and methods that exist.
+    /// Returns the method and path of every route.
     pub fn endpoints(&self) -> &[(Method, &'static str)] {
         &self.endpoints
     }
 }
 
-/// Every route of one node.
+/// Builds the table of all routes that this node serves.
 pub(super) fn route_table(api: &Api) -> RouteTable {
     let table = [
         sends::routes,
@@ -114,6 +117,8 @@ pub(super) fn route_table(api: &Api) -> RouteTable {
     if api.settings.bench.is_some() { bench::routes(table) } else { table }
 }
 
+/// Validates `request`, sends it to the shard that owns its key, and waits for the response. A refusal is returned as
+/// `Err`.
 pub(super) async fn call_shard(api: &Api, request: ApiRequest) -> Result<ApiResponse, Refusal> {
     call_shard_with_timeout(api, request, limits::CALL_TIMEOUT + CALL_TIMEOUT_MARGIN).await
 }
@@ -128,17 +133,17 @@ async fn call_shard_with_timeout(
     match tokio::time::timeout(timeout, receiver).await {
         Ok(Ok(ApiResponse::Refused(refusal))) => Err(refusal),
         Ok(Ok(response)) => Ok(response),
-        // The shard left: the node stops.
+        // The shard dropped the call, which means that the node is shutting down.
         Ok(Err(_)) => Err(Refusal::Busy),
         Err(_) => Err(Refusal::Timeout),
     }
 }
 
 fn unexpected_response() -> HttpError {
-    HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, "the core gave an answer of another call")
+    HttpError::with_code(StatusCode::INTERNAL_SERVER_ERROR, "internal error: unexpected response type from the core")
 }
 
-/// A call whose only answer is that it is done.
+/// Sends a request whose only successful response is `ApiResponse::Done`.
 async fn call_expect_done(api: &Api, request: ApiRequest) -> Result<(), HttpError> {
     match call_shard(api, request).await? {
         ApiResponse::Done => Ok(()),
@@ -146,29 +151,29 @@ async fn call_expect_done(api: &Api, request: ApiRequest) -> Result<(), HttpErro
     }
 }
 
-/// A channel of a request, as its routes want it.
+/// The `channel_id` and `channel_type` of a request. Each route chains the validation methods that it needs.
 struct ChannelParam {
     id: Text,
     kind: u8,
 }
 
 impl ChannelParam {
-    /// `channel_id` that is not blank, with its `channel_type`, whatever that is.
+    /// Parses the channel. `channel_id` must not be blank. `channel_type` is 0 if it is missing.
     fn from_fields(fields: &Fields) -> Result<Self, HttpError> {
         Ok(Self { id: Text::from(fields.required("channel_id")?), kind: fields.u8("channel_type")? })
     }
 
-    /// The type must be given.
+    /// Rejects a `channel_type` that is missing or 0.
     fn require_type(self) -> Result<Self, HttpError> {
         if self.kind == 0 { Err(HttpError::new("channel_type is required")) } else { Ok(self) }
     }
 
-    /// The id must not hold what composes ids.
+    /// Rejects an id that contains `@`, `#` or `&`, which are reserved as separators in composite ids.
     fn reject_reserved_chars(self) -> Result<Self, HttpError> {
         if has_reserved(&self.id) { Err(reserved_chars_error()) } else { Ok(self) }
     }
 
-    /// A person channel has no members and cannot be deleted.
+    /// Rejects a person channel, which has no members and cannot be deleted.
     fn reject_person_channel(self) -> Result<Self, HttpError> {
         let reason = "a person channel (channel_type 1) has no members and cannot be deleted";
         if self.kind == channel_type::PERSON { Err(HttpError::new(reason)) } else { Ok(self) }
@@ -183,7 +188,7 @@ fn reserved_chars_error() -> HttpError {
     HttpError::new("channel_id must not contain @, # or &")
 }
 
-/// The uid that is asked on behalf of: needed for person channels.
+/// Validates `login_uid`, the user on whose behalf the request is made. It is required for person channels.
 fn check_login_uid(login_uid: &str, kind: u8) -> Result<Text, HttpError> {
     if kind == channel_type::PERSON && login_uid.trim().is_empty() {
         return Err(HttpError::new("login_uid is required for a person channel (channel_type 1)"));
@@ -191,7 +196,7 @@ fn check_login_uid(login_uid: &str, kind: u8) -> Result<Text, HttpError> {
     Ok(Text::from(login_uid))
 }
 
-/// Where a reader looks, from the query of a GET.
+/// Parses the channel to read, and the user who reads it, from the query string.
 fn locator_from_query(params: &Params) -> Result<ChannelLocator, HttpError> {
     let channel_id = Text::from(params.required("channel_id")?);
     Ok(ChannelLocator {
@@ -201,15 +206,15 @@ fn locator_from_query(params: &Params) -> Result<ChannelLocator, HttpError> {
     })
 }
 
-/// The texts that are not blank.
+/// Removes the blank strings from `list`.
 fn without_blanks(list: Vec<Text>) -> Vec<Text> {
     list.into_iter().filter(|text| !text.trim().is_empty()).collect()
 }
 
-/// The member `name`: uids, at least one of which is not blank.
+/// Returns the non-blank uids in the array field `name`. Fails if there are none.
 fn required_uids(fields: &Fields, name: &str) -> Result<Vec<Text>, HttpError> {
     let uids = without_blanks(fields.texts(name, limits::LIST_CHANGE_MAX)?);
-    if uids.is_empty() { Err(HttpError::new(format!("{name} must name somebody"))) } else { Ok(uids) }
+    if uids.is_empty() { Err(HttpError::new(format!("{name} must contain at least one non-empty uid"))) } else { Ok(uids) }
 }
 
 fn ok_response(_: ()) -> Response {

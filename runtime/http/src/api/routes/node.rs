@@ -1,4 +1,5 @@
-//! The node: figures and connections (http-api 11).
+//! Routes that report a node's statistics and client connections (http-api 11), and that close connections (http-api
+//! 9).
 
 use super::cluster::{remote_node, slot_leaders};
 use super::rpc::ApiRpc;
@@ -23,9 +24,9 @@ use wukong_net::shards::{SHARD_BITS, connection_id};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::{format_duration, rfc3339};
 
-/// Rows of one answer when the caller gives no limit.
+/// The default number of connections in a response.
 const ROWS_DEFAULT: usize = 20;
-/// Rows that may be asked for, those that are skipped included.
+/// The maximum of `offset + limit` in a request for connections.
 const ROWS_MAX: usize = 100_000;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -37,7 +38,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/conn/remove", remove)
 }
 
-/// Figures of all shards, added up.
+/// The counters and gauges of this node, summed over its shards.
 pub(super) struct ShardTotals(Map<String, Value>);
 
 impl ShardTotals {
@@ -68,10 +69,10 @@ impl ShardTotals {
     }
 }
 
-/// A number of a connection by which rows may be sorted.
+/// Extracts the value by which connections are sorted.
 type SortKey = fn(&ConnRow) -> u128;
 
-/// A connection, with the shard that it is at.
+/// A client connection and the index of the shard that owns it.
 struct ConnRow {
     shard: usize,
     info: ConnInfo,
@@ -87,7 +88,7 @@ impl ConnRow {
     }
 }
 
-/// The orders of `sort`.
+/// The values of the `sort` parameter. The suffix `Desc` reverses the order. An unknown value sorts by id.
 const SORT_KEYS: [(&str, SortKey); 13] = [
     ("id", |r| r.id().into()),
     ("inMsg", |r| r.info.stats.traffic.in_msgs.into()),
@@ -116,7 +117,9 @@ fn comparator(sort: &str) -> impl Fn(&ConnRow, &ConnRow) -> Ordering {
     }
 }
 
-/// The first rows in an order, of the users whose uid is `wanted`. Pages of the shards, so that none is kept from its messages.
+/// Returns the first `limit` connections, in the order given by `sort`, whose uid satisfies `matches_uid`.
+///
+/// Connections are fetched in pages, so that the query does not delay a shard's message processing.
 async fn collect_rows(api: &Api, matches_uid: impl Fn(&str) -> bool, sort: &str, limit: usize) -> Vec<ConnRow> {
     let compare = comparator(sort);
     let mut rows: Vec<ConnRow> = Vec::new();
@@ -157,7 +160,7 @@ fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `leaders` are those of the slots.
+/// Converts a connection to JSON (http-api 11.3). `leaders` holds the id of each slot's leader node.
 fn conn_json(row: &ConnRow, node_id: u64, leaders: &[u64], now_ms: u64) -> Value {
     let ConnInfo { peer, uptime, idle, stats, .. } = &row.info;
     let traffic = stats.traffic;
@@ -188,7 +191,7 @@ fn conn_json(row: &ConnRow, node_id: u64, leaders: &[u64], now_ms: u64) -> Value
     })
 }
 
-/// Answer of `/connz`.
+/// The response body of `/connz`.
 #[derive(Serialize)]
 pub(super) struct ConnzResponse {
     connections: Vec<Box<RawValue>>,
@@ -198,7 +201,7 @@ pub(super) struct ConnzResponse {
     limit: usize,
 }
 
-/// GET /connz
+/// Handles `GET /connz`: lists the client connections of the node `node_id` (by default, this node).
 pub async fn connz(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let Some((cluster, node)) = remote_node(&api, params.number("node_id"))? else {
@@ -208,7 +211,7 @@ pub async fn connz(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&cluster.call::<Box<RawValue>>(node, &request).await?))
 }
 
-/// Those of this node.
+/// Builds the `/connz` response for this node.
 pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzResponse, HttpError> {
     let offset = params.number::<usize>("offset");
     let limit = match params.number::<usize>("limit") {
@@ -217,7 +220,7 @@ pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzRespo
     };
     let row_count = offset.saturating_add(limit);
     if row_count > ROWS_MAX {
-        return Err(HttpError::new(format!("offset and limit together may be {ROWS_MAX} at most; filter by uid")));
+        return Err(HttpError::new(format!("offset + limit must be at most {ROWS_MAX}; filter by uid instead")));
     }
     let total = ShardTotals::collect(api).await.get("sockets");
     let now = now_ms();
@@ -236,7 +239,8 @@ pub(super) async fn local_connz(api: &Api, params: &Params) -> Result<ConnzRespo
     Ok(ConnzResponse { connections, now: rfc3339(now), total, offset, limit })
 }
 
-/// Ends a connection of a user, if it is there.
+/// Closes the connection specified in `body`, on whichever node owns it. If `kick` is true, the client is sent a
+/// DISCONNECT first. Succeeds even if the connection does not exist.
 async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
     let fields = Fields::parse(body)?;
     let (uid, id) = (fields.text("uid")?, fields.i64("conn_id")?);
@@ -247,11 +251,11 @@ async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
         remote_node(api, fields.u64(name)?).map_err(|error| HttpError::new(format!("{name}: {}", error.msg)))
     };
     let (owner, _) = (node_in_field("node_id")?, node_in_field("op_node_id")?);
-    // Status lines name no node, but the id tells it.
+    // Online status webhooks include only the connection id, so derive the node from it if `node_id` is missing.
     let nodes = api.cluster.as_ref().map(|cluster| cluster.nodes());
     let node_from_conn_id =
         nodes.map_or(0, |nodes| nodes[node_rank_of_conn(ConnId(id as u64 >> SHARD_BITS), nodes.len())].0);
-    // Only the node that has the connection knows whether it is that user's.
+    // Only the node that owns the connection can check that it belongs to `uid`.
     match if fields.u64("node_id")? == 0 { remote_node(api, node_from_conn_id.into())? } else { owner } {
         Some((cluster, node)) => cluster.call::<()>(node, &ApiRpc::CloseConn { uid, conn_id: id, kick }).await?,
         None => close_local_conn(api, &uid, id, kick).await?,
@@ -259,7 +263,7 @@ async fn close_conn(api: &Api, body: &[u8], kick: bool) -> HandlerResult {
     Ok(response::ok())
 }
 
-/// The same of a connection of this node.
+/// Closes the connection `id` on this node, if it exists and belongs to `uid`.
 pub(super) async fn close_local_conn(api: &Api, uid: &str, id: i64, kick: bool) -> Result<(), HttpError> {
     let rows = collect_rows(api, |conn_uid| conn_uid == uid, "id", ROWS_MAX).await;
     let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id));
@@ -269,17 +273,18 @@ pub(super) async fn close_local_conn(api: &Api, uid: &str, id: i64, kick: bool) 
     Ok(())
 }
 
-/// POST /conn/kick
+/// Handles `POST /conn/kick`: sends a DISCONNECT to a client and then closes the connection.
 pub async fn kick(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     close_conn(&api, &body, true).await
 }
 
-/// POST /conn/remove
+/// Handles `POST /conn/remove`: closes a connection immediately.
 pub async fn remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     close_conn(&api, &body, false).await
 }
 
-/// Percent of one processor since this was last asked, or since the start.
+/// Returns the CPU usage since the previous call, or since startup, in percent of one CPU. `seconds` is the total CPU
+/// time of the process.
 fn cpu_percent(api: &Api, seconds: Option<f64>) -> f64 {
     let Some(cpu_time) = seconds.map(Duration::from_secs_f64) else { return 0.0 };
     let now = Instant::now();
@@ -289,7 +294,7 @@ fn cpu_percent(api: &Api, seconds: Option<f64>) -> f64 {
     if elapsed_secs > 0.0 { 100.0 * cpu_time.saturating_sub(last_cpu_time).as_secs_f64() / elapsed_secs } else { 0.0 }
 }
 
-/// GET /varz
+/// Handles `GET /varz`: returns the statistics of the node `node_id` (by default, this node) in upstream's format.
 pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let Some((cluster, node)) = remote_node(&api, params.number("node_id"))? else {
@@ -299,7 +304,7 @@ pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&cluster.call::<Box<RawValue>>(node, &request).await?))
 }
 
-/// Those of this node.
+/// Builds the `/varz` response for this node.
 pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
     let node_metrics = collect_metrics(api).await;
     let cpu = cpu_percent(api, node_metrics.sum(MetricName::ProcessCpuSeconds));
@@ -346,7 +351,7 @@ pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
     result
 }
 
-/// GET /varz/setting: what the console shows pages for.
+/// Handles `GET /varz/setting`: returns the feature flags that upstream's console uses to decide which pages to show.
 pub async fn settings() -> Response {
     response::raw(&json!({"logger": {"trace_on": 0, "loki_on": 0}, "prometheus_on": 0, "stress_on": 0}))
 }

@@ -1,4 +1,4 @@
-//! Plugins (http-api 13).
+//! Routes that manage plugins and forward HTTP requests to them (http-api 13).
 
 use super::cluster::remote_node;
 use super::rpc::ApiRpc;
@@ -17,7 +17,8 @@ use wukong_util::time_format::rfc3339;
 
 const STATUS_RUNNING: u8 = 1;
 const STATUS_NOT_CONNECTED: u8 = 3;
-/// Headers that say how an answer travels, which is the server's business.
+/// Headers that control how a response is transferred. The server manages these itself, so they are removed from plugin
+/// responses.
 const HOP_BY_HOP_HEADERS: [&str; 6] =
     ["connection", "content-length", "keep-alive", "trailer", "transfer-encoding", "upgrade"];
 
@@ -42,7 +43,7 @@ pub(super) fn plugins(api: &Api) -> Result<&Arc<Plugins>, HttpError> {
     api.plugins.as_ref().ok_or_else(not_found)
 }
 
-/// GET /plugins
+/// Handles `GET /plugins`: lists the plugins of a node.
 async fn list(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     Ok(response::raw(&match remote_node(&api, params.number("node_id"))? {
@@ -51,7 +52,7 @@ async fn list(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     }))
 }
 
-/// GET /plugin/files
+/// Handles `GET /plugin/files`: lists the plugin files of a node.
 async fn files(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     Ok(response::raw(&match remote_node(&api, Params::from_uri(&uri).number("node_id"))? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::PluginFiles).await?,
@@ -59,7 +60,7 @@ async fn files(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     }))
 }
 
-/// Those of this node.
+/// Lists this node's plugins. If `kind` is `"ai"`, only plugins that implement `Receive` are included.
 pub(super) fn local_plugins(api: &Api, kind: &str) -> Vec<Value> {
     let all = api.plugins.iter().flat_map(|plugins| plugins.list());
     let matching = all.filter(|status| kind != "ai" || status.plugin.info.has_method("Receive"));
@@ -90,7 +91,7 @@ fn plugin_json(node_id: u64, PluginStatus { plugin, running, last_error }: &Plug
     result
 }
 
-/// ANY /plugins/:plugin/*path
+/// Handles `/plugins/:plugin/*path` for all methods: forwards the request to the plugin and returns its response.
 async fn forward_to_plugin(
     State(api): State<Arc<Api>>,
     Path(path): Path<String>,
@@ -126,7 +127,7 @@ async fn forward_to_plugin(
         .map(convert_response)
     {
         Ok(Some(response)) => return Ok(response),
-        Ok(None) => "the plugin answered with a status or a header that HTTP does not allow".to_owned(),
+        Ok(None) => "the plugin returned an invalid HTTP status or header".to_owned(),
         Err(CallError::NotConnected) => return Err(not_found_error()),
         Err(CallError::Timeout) => "context deadline exceeded".to_owned(),
         Err(CallError::Failed(reason)) => reason,
@@ -134,7 +135,7 @@ async fn forward_to_plugin(
     Ok(response::text(StatusCode::INTERNAL_SERVER_ERROR, reason))
 }
 
-/// The first value of each name.
+/// Collects `pairs` into a map, keeping the first value of each name.
 fn first_values(pairs: impl IntoIterator<Item = (String, String)>) -> BTreeMap<String, String> {
     let mut map = BTreeMap::new();
     for (name, value) in pairs {
@@ -143,7 +144,7 @@ fn first_values(pairs: impl IntoIterator<Item = (String, String)>) -> BTreeMap<S
     map
 }
 
-/// `Content-Type`, as plugins look it up.
+/// Capitalizes each word of a header name, as in `Content-Type`. Plugins look up headers in this form.
 fn canonical_header_name(name: &HeaderName) -> String {
     let previous_chars = std::iter::once('-').chain(name.as_str().chars());
     name.as_str()
@@ -153,6 +154,8 @@ fn canonical_header_name(name: &HeaderName) -> String {
         .collect()
 }
 
+/// Converts a plugin's response to an HTTP response. Returns `None` if the status or a header is invalid, or if there
+/// are too many headers.
 fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
     let mut response = Response::new(Body::from(plugin_response.body));
     if plugin_response.status != 0 {
@@ -171,18 +174,18 @@ fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
     Some(response)
 }
 
-/// POST /pluginconfig/:plugin
+/// Handles `POST /pluginconfig/:plugin`: updates a plugin's configuration.
 async fn configure(State(api): State<Arc<Api>>, Path(plugin_no): Path<String>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     match fields.u64("node_id")? {
-        0 => return Err(HttpError::new(format!("node_id is required; that of this node is {}", api.node_id))),
-        // Whichever is named, it holds for all.
+        0 => return Err(HttpError::new(format!("node_id is required; this is node {}", api.node_id))),
+        // The id is only validated. The configuration applies to all nodes.
         node_id => remote_node(&api, node_id)?,
     };
     plugins(&api)?.configure(plugin_no, &fields.json("config")).await.map(ok_response).map_err(HttpError::new)
 }
 
-/// GET /plugin/bind
+/// Handles `GET /plugin/bind`: lists the bindings of users to plugins, optionally filtered by `plugin_no` and `uid`.
 async fn bindings(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     remote_node(&api, params.number("node_id"))?;
@@ -204,19 +207,19 @@ fn parse_binding(body: &[u8]) -> Result<(String, String), HttpError> {
     Ok((fields.required("plugin_no")?, fields.required("uid")?))
 }
 
-/// POST /plugin/bind and /user/update_plugin_no
+/// Handles `POST /plugin/bind` and `POST /user/update_plugin_no`: binds a user to a plugin.
 async fn bind(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let (plugin_no, uid) = parse_binding(&body)?;
     plugins(&api)?.bind(plugin_no, uid).await.map(ok_response).map_err(HttpError::new)
 }
 
-/// POST /plugin/unbind
+/// Handles `POST /plugin/unbind`: removes the binding of a user to a plugin.
 async fn unbind(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let (plugin_no, uid) = parse_binding(&body)?;
     plugins(&api)?.unbind(plugin_no, uid).await.map(ok_response).map_err(HttpError::new)
 }
 
-/// POST /plugin/uninstall
+/// Handles `POST /plugin/uninstall`: uninstalls a plugin from a node.
 async fn uninstall(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let plugin_no = fields.required("plugin_no")?;

@@ -1,4 +1,4 @@
-//! Messages of one channel (http-api 4.5 to 4.10, and the batch of 18.2).
+//! Routes that read the messages of a channel (http-api 4.5 to 4.10), including the batch read of http-api 18.2.
 
 use super::super::streaming::{self, ResponseReservation};
 use super::{
@@ -18,9 +18,10 @@ use wukong_api::store::Record;
 use wukong_hooks::message::{Message, Page};
 use wukong_proto::Text;
 
-/// Channels of one batch.
+/// The maximum number of channels in a batch.
 const BATCH_CHANNELS_MAX: usize = 200;
-/// Bytes of a batch's answer: the items after it are told to ask again.
+/// The soft limit on the size of a batch response. Once it is exceeded, the remaining items return an error and must be
+/// requested again.
 const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -38,7 +39,7 @@ async fn fetch_page(api: &Api, request: ApiRequest) -> Result<MessagePage, HttpE
     fetch_page_with_reservation(api, request).await.map(|(page, _)| page)
 }
 
-/// The page, with its part of the memory.
+/// Fetches a page of messages, together with the memory reservation that covers it.
 async fn fetch_page_with_reservation(
     api: &Api,
     request: ApiRequest,
@@ -49,7 +50,8 @@ async fn fetch_page_with_reservation(
     }
 }
 
-/// A page as the answer. `full`: with all that events add up to.
+/// Builds a streaming response from a page of messages. If `with_snapshots` is true, messages include the accumulated
+/// content of their events.
 fn page_response((page, reservation): (MessagePage, ResponseReservation), with_snapshots: bool) -> HandlerResult {
     let MessagePage { channel_id: id, channel_type: kind, messages, events, .. } = page;
     let empty_page = MessagePage {
@@ -66,7 +68,7 @@ fn page_response((page, reservation): (MessagePage, ResponseReservation), with_s
     Ok(streaming::json_list(prefix, messages.into_iter().map(encode_message), Page::JSON_SUFFIX, reservation))
 }
 
-/// The first message of a page, or that there is none.
+/// Responds with the first message of `page`, or with `{"status":404}` if the page is empty.
 fn single_message_response(page: &MessagePage) -> HandlerResult {
     let to_response = |record| response::raw(&Message::new(record, &page.channel_id, page.channel_type));
     Ok(page.messages.first().map_or_else(response::message_not_found, to_response))
@@ -81,11 +83,11 @@ fn locator_from_body(fields: &Fields) -> Result<ChannelLocator, HttpError> {
     })
 }
 
-/// POST /messages
+/// Handles `POST /messages`: finds messages by seq, id or `client_msg_no`.
 pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let locator = locator_from_body(&fields)?;
-    let negative_error = |_| HttpError::new("message_seqs must be integers of 0 or more");
+    let negative_error = |_| HttpError::new("message_seqs must be non-negative integers");
     let seqs = fields.i64s("message_seqs", limits::FIND_MESSAGES_MAX)?;
     let seqs = seqs.into_iter().map(u64::try_from).collect::<Result<Vec<u64>, _>>().map_err(negative_error)?;
     let ids = fields.i64s("message_ids", limits::FIND_MESSAGES_MAX)?;
@@ -94,7 +96,7 @@ pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
     if count > limits::FIND_MESSAGES_MAX {
         let limit = limits::FIND_MESSAGES_MAX;
         return Err(HttpError::new(format!(
-            "{count} messages are named; at most {limit} are looked up in one request"
+            "the request specifies {count} messages, but at most {limit} are allowed"
         )));
     }
     let (page, reservation) =
@@ -102,7 +104,7 @@ pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
     page_response((MessagePage { start: 0, end: 0, ..page }, reservation), true)
 }
 
-/// POST /message
+/// Handles `POST /message`: finds one message by id or `client_msg_no`.
 pub async fn find_one(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let locator = locator_from_body(&fields)?;
@@ -117,7 +119,7 @@ pub async fn find_one(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult
     )
 }
 
-/// GET /message/byclientmsgno
+/// Handles `GET /message/byclientmsgno`: finds one message by `client_msg_no`.
 pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let locator = locator_from_query(&params)?;
@@ -129,7 +131,8 @@ pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> Han
     single_message_response(&fetch_page(&api, request).await?)
 }
 
-/// What one messagesync asks for; `login_uid` is that of the batch it is part of.
+/// Parses a `/channel/messagesync` request or one item of a batch. `login_uid` is passed separately, because all items
+/// of a batch share it.
 fn parse_message_sync(fields: &Fields, login_uid: String) -> Result<MessageSync, HttpError> {
     let channel = ChannelParam::from_fields(fields)?;
     Ok(MessageSync {
@@ -143,7 +146,7 @@ fn parse_message_sync(fields: &Fields, login_uid: String) -> Result<MessageSync,
     })
 }
 
-/// POST /channel/messagesync
+/// Handles `POST /channel/messagesync`: returns a range of a channel's messages.
 pub async fn message_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let request = ApiRequest::MessageSync(parse_message_sync(&fields, fields.required("login_uid")?)?);
@@ -152,7 +155,7 @@ pub async fn message_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerRe
     page_response(fetch_page_with_reservation(&api, request).await?, with_snapshots)
 }
 
-/// What became of one window of a batch.
+/// The result for one channel of a batch. If `error` is set, the page is empty.
 #[derive(Serialize)]
 struct BatchItem<'a> {
     #[serde(flatten)]
@@ -163,17 +166,19 @@ struct BatchItem<'a> {
     error: Option<&'a str>,
 }
 
-/// POST /channel/messagesyncbatch: several windows, each with its own outcome.
+/// Handles `POST /channel/messagesyncbatch`: reads a range of messages from each of several channels. Each item
+/// succeeds or fails independently.
 pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let login_uid = fields.required("login_uid")?;
-    // One after the other, and at once for all: a batch that holds memory must not wait for more.
+    // Reserve memory for the whole batch up front: waiting for more while holding a reservation could deadlock. The
+    // items are then read sequentially.
     let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + limits::SYNC_BYTES_MAX as usize).await?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     for item in fields.objects("items", BATCH_CHANNELS_MAX)? {
         let item = item.fields()?;
         let page = match parse_message_sync(&item, login_uid.clone()) {
-            Ok(_) if bytes > BATCH_BYTES_MAX => Err(HttpError::new("the answer is full; ask for this channel again")),
+            Ok(_) if bytes > BATCH_BYTES_MAX => Err(HttpError::new("the response size limit was reached; request this channel again")),
             Ok(sync) => match call_shard(&api, ApiRequest::MessageSync(sync)).await {
                 Ok(ApiResponse::Messages(page)) => Ok(page),
                 Ok(_) => Err(unexpected_response()),
@@ -188,7 +193,7 @@ pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> Han
             channel_type: item.u8("channel_type").unwrap_or_default(),
             error: page.as_ref().err().map(|error| error.msg.as_str()),
         };
-        // Text as soon as it is known: the messages behind it need not stay.
+        // Encode each item immediately, so that its messages can be freed.
         let encoded = streaming::encode(&batch_item).map_err(|_| unexpected_response())?;
         bytes += encoded.len();
         items.push(encoded);
@@ -197,7 +202,7 @@ pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> Han
     Ok(streaming::json_list("{\"items\":[", items.into_iter().map(Ok), "]}", reservation))
 }
 
-/// GET /channel/max_message_seq
+/// Handles `GET /channel/max_message_seq`: returns the seq of a channel's last message.
 pub async fn max_message_seq(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let locator = locator_from_query(&Params::from_uri(&uri))?;
     if split(&locator.channel_id).is_none() {
@@ -207,7 +212,7 @@ pub async fn max_message_seq(State(api): State<Arc<Api>>, uri: Uri) -> HandlerRe
     Ok(response::raw(&json!({"message_seq": page.end})))
 }
 
-/// GET /channel/last_message
+/// Handles `GET /channel/last_message`: returns a channel's last message.
 pub async fn last_message(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let locator = locator_from_query(&Params::from_uri(&uri))?;
     check_login_uid(&locator.login_uid, locator.channel_type)?;

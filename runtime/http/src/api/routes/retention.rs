@@ -1,5 +1,7 @@
-//! Rules of retention, and the routes that delete (docs/operations/retention.md). Nothing that they do can be undone, so a member that is null or not known
-//! is refused: a misspelt `dry_run` must not delete.
+//! Routes that manage retention rules and delete data (docs/operations/retention.md).
+//!
+//! Deletion is irreversible, so these routes reject unknown and `null` fields. Otherwise, a misspelled `dry_run` would
+//! delete data.
 
 use super::{
     Api, ChannelParam, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, ok_response, response,
@@ -33,13 +35,14 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/user/erase", erase_user)
 }
 
+/// Parses a body and rejects fields that are `null` or not in `allowed`.
 fn parse_strict<'a>(body: &'a [u8], allowed: &[&[&str]]) -> Result<Fields<'a>, HttpError> {
     let (fields, allowed) = (Fields::parse(body)?, allowed.concat());
     if let Some(name) = fields.names().find(|name| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
-        return Err(HttpError::new(format!("{name:.64} is not known here; this route takes {}", allowed.join(", "))));
+        return Err(HttpError::new(format!("unknown field {name:.64}; this route accepts {}", allowed.join(", "))));
     }
     if let Some(name) = fields.names().find(|name| !fields.has(name)) {
-        return Err(HttpError::new(format!("{name} is null: give it a value, or leave it out")));
+        return Err(HttpError::new(format!("{name} must not be null; set a value or omit the field")));
     }
     Ok(fields)
 }
@@ -47,7 +50,7 @@ fn parse_strict<'a>(body: &'a [u8], allowed: &[&[&str]]) -> Result<Fields<'a>, H
 fn resolve_channel(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, HttpError> {
     channel::stored_key_for_read(login_uid, id, kind).map_err(|_| {
         HttpError::new(
-            "channel_id and channel_type name no channel; a chat of two is named with login_uid, or as ann@bob",
+            "invalid channel_id or channel_type; for a person channel, set login_uid or use an id such as ann@bob",
         )
     })
 }
@@ -57,14 +60,16 @@ fn parse_channel(fields: &Fields) -> Result<ChannelKey, HttpError> {
     resolve_channel(&fields.text("login_uid")?, &channel_param.id, channel_param.kind)
 }
 
+/// Parses the scope of a rule. An empty id means all channels of the type, and an empty id with type 0 means all
+/// channels.
 fn parse_scope(fields: &Fields) -> Result<ChannelKey, HttpError> {
-    // An id that is empty by mistake must not make a rule for a whole type.
+    // Test for presence, so that an accidentally empty id cannot create a rule for a whole channel type.
     let has_channel = fields.has("channel_id") || fields.has("login_uid");
     match (has_channel, fields.u8("channel_type")?, fields.boolean("all")?) {
         (true, _, false) => Ok(channel::base_key(&parse_channel(fields)?)),
         (false, kind @ 1.., false) | (false, kind @ 0, true) => Ok(ChannelKey { id: Text::EMPTY, kind }),
         _ => Err(HttpError::new(
-            "say what the rule is for: channel_id and channel_type, channel_type alone, or \"all\": true",
+            "specify the scope of the rule: channel_id and channel_type, only channel_type, or \"all\": true",
         )),
     }
 }
@@ -73,7 +78,8 @@ fn rule_json(id: &str, (kind, rule): (u8, RetentionRule)) -> Value {
     json!({"channel_id": id, "channel_type": kind, "max_age_seconds": rule.age_ms / 1000, "max_count": rule.count, "max_bytes": rule.bytes})
 }
 
-/// GET /retention
+/// Handles `GET /retention`: returns the global and per-type rules and the state of enforcement. If the query specifies
+/// a channel, its rule is included.
 async fn status(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let (params, retention) = (Params::from_uri(&uri), &api.retention);
     let mut rules: Vec<Value> =
@@ -93,7 +99,7 @@ async fn change_rule(api: &Api, scope: ChannelKey, rule: Option<RetentionRule>) 
         .map(ok_response)
 }
 
-/// POST /retention
+/// Handles `POST /retention`: creates or replaces a rule.
 async fn set_rule(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = parse_strict(&body, &[CHANNEL_FIELDS, &["all"], LIMIT_FIELDS])?;
     let (age_ms, count, bytes) =
@@ -101,19 +107,19 @@ async fn set_rule(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_rule(&api, parse_scope(&fields)?, Some(RetentionRule { age_ms, count, bytes })).await
 }
 
-/// POST /retention/remove
+/// Handles `POST /retention/remove`: removes a rule.
 async fn remove_rule(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let scope = parse_scope(&parse_strict(&body, &[CHANNEL_FIELDS, &["all"]])?)?;
     change_rule(&api, scope, None).await
 }
 
-/// POST /retention/run
+/// Handles `POST /retention/run`: enforces the rules in all slots and returns the statistics of the pass.
 async fn run(State(api): State<Arc<Api>>) -> HandlerResult {
     let retention = api.retention.clone();
     Ok(response::raw(&api.retention.run_to_completion(async move { Ok(retention.run_pass(true).await) }).await?))
 }
 
-/// POST /retention/compact
+/// Handles `POST /retention/compact`: compacts this node's storage to remove pruned data from its files.
 async fn compact(State(api): State<Arc<Api>>) -> HandlerResult {
     let retention = api.retention.clone();
     Ok(response::raw(&api.retention.run_to_completion(async move { retention.compact().await }).await?))
@@ -130,13 +136,13 @@ fn parse_selection(fields: &Fields) -> Result<Selection, HttpError> {
         (false, true, false) if from <= to => Ok(Selection::Range { from, to }),
         (false, false, true) => Ok(Selection::Sender(sender.into())),
         _ => Err(HttpError::new(
-            "name the messages in one of three ways: message_seqs, message_ids and client_msg_nos; to_seq, with a from_seq that is \
-             not above it; or from_uid",
+            "select messages in exactly one way: by list (message_seqs, message_ids, client_msg_nos), \
+             by range (to_seq, optionally with from_seq <= to_seq), or by sender (from_uid)",
         )),
     }
 }
 
-/// POST /message/delete
+/// Handles `POST /message/delete`: deletes the selected messages, or only counts them if `dry_run` is set.
 async fn delete(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let delete_fields = ["message_seqs", "message_ids", "client_msg_nos", "from_seq", "to_seq", "from_uid", "dry_run"];
     let fields = parse_strict(&body, &[CHANNEL_FIELDS, &delete_fields])?;
@@ -148,7 +154,8 @@ async fn delete(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     Ok(response::raw(&json!({"messages": count, "dry_run": dry_run})))
 }
 
-/// Erases unless it is a dry run, and then looks again.
+/// Runs `erase` unless `dry_run` is set, and then does a dry run to count the remaining data. The argument of `erase`
+/// is its own dry-run flag.
 async fn erase_and_verify<F: Future<Output = Result<EraseStats, Refusal>>>(
     dry_run: bool,
     erase: impl Fn(bool) -> F,
@@ -158,18 +165,18 @@ async fn erase_and_verify<F: Future<Output = Result<EraseStats, Refusal>>>(
     Ok(json!({"erased": erased, "left": remaining}))
 }
 
-/// POST /channel/erase
+/// Handles `POST /channel/erase`: deletes a channel and all its data.
 async fn erase_channel(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = parse_strict(&body, &[CHANNEL_FIELDS, &["dry_run"]])?;
     let (key, dry_run, retention) = (parse_channel(&fields)?, fields.boolean("dry_run")?, api.retention.clone());
     if key != channel::base_key(&key) {
-        return Err(HttpError::new("commands are erased with their channel; /message/delete deletes them alone"));
+        return Err(HttpError::new("a command channel is erased with its base channel; use /message/delete to delete only commands"));
     }
     let work = async move { erase_and_verify(dry_run, |dry_run| retention.erase_channel(&key, dry_run)).await };
     Ok(response::raw(&api.retention.run_to_completion(work).await?))
 }
 
-/// POST /user/erase
+/// Handles `POST /user/erase`: deletes a user and the user's data.
 async fn erase_user(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = parse_strict(&body, &[&["uid", "dry_run"]])?;
     let (uid, dry_run, retention) =

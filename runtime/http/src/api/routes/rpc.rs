@@ -19,31 +19,31 @@ use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
 /// Node RPCs with which a route reads or changes the state of another node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ApiRpc {
-    /// `/connz`, with the query string of the request.
+    /// Runs `/connz` with the given query string.
     Connz(String),
-    /// `/varz`, with the query string of the request.
+    /// Runs `/varz` with the given query string.
     Varz(String),
-    /// The node's part of `/stats`.
+    /// Requests the node's contribution to `/stats`.
     Stats,
-    /// The node's part of `/stats/history`.
+    /// Requests the node's contribution to `/stats/history`.
     History(TimeRange),
-    /// The node's part of `/timeline`.
+    /// Requests the node's contribution to `/timeline`.
     Timeline(TimelineQuery),
-    /// `/conn/kick` or `/conn/remove`.
+    /// Closes a connection, for `/conn/kick` (if `kick` is true) or `/conn/remove`.
     CloseConn { uid: String, conn_id: i64, kick: bool },
-    /// The state of the node's hook receivers.
+    /// Requests the state of the node's hook receivers.
     Hooks,
-    /// The node's most recent calls to hook receivers.
+    /// Requests the node's most recent calls to hook receivers.
     HookCalls,
-    /// Reads from these slots, which the node leads.
+    /// Runs an inspection on the given slots, which the node leads.
     Inspect(Vec<SlotId>, InspectRequest),
-    /// The state of the slots that the node leads.
+    /// Requests the state of the slots that the node leads.
     Slots,
-    /// `/plugin/files`.
+    /// Lists the node's plugin files, for `/plugin/files`.
     PluginFiles,
-    /// `/plugins`, with the `type` of the request.
+    /// Lists the node's plugins, filtered by the given `type` parameter of `/plugins`.
     Plugins(String),
-    /// `/plugin/uninstall`, with the plugin's number.
+    /// Uninstalls the plugin with the given `plugin_no`.
     Uninstall(String),
 }
 
@@ -53,7 +53,7 @@ impl Rpc for ApiRpc {
     }
 }
 
-/// A request of any feature.
+/// An incoming node RPC, grouped by the feature that defines it.
 #[derive(Debug)]
 enum NodeRequest {
     Api(ApiRpc),
@@ -64,9 +64,9 @@ enum NodeRequest {
 }
 
 impl NodeRequest {
-    /// `None`: the request is malformed or unknown to this version.
+    /// Decodes a request. Returns `None` if it is malformed or unknown to this version.
     fn decode(bytes: &[u8]) -> Option<Self> {
-        // An enum without the variant fails at its name, before the arguments are parsed.
+        // Trying each enum is cheap: an unknown variant name fails before the arguments are parsed.
         rpc::decode(bytes)
             .map(Self::Api)
             .or_else(|| rpc::decode(bytes).map(Self::Backup))
@@ -90,7 +90,7 @@ pub async fn serve_node_rpc(api: Arc<Api>, cluster: Arc<Cluster>, requests: Inco
 }
 
 async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes, HttpError> {
-    let unknown = || HttpError::new("it does not know this question; do the versions differ?");
+    let unknown = || HttpError::new("unknown node RPC; check that all nodes run the same version");
     Ok(match NodeRequest::decode(request).ok_or_else(unknown)? {
         NodeRequest::Api(request) => dispatch_api(api, request).await?,
         NodeRequest::Backup(BackupRpc::Backup(request)) => {
@@ -146,9 +146,9 @@ mod tests {
     use super::*;
     use serde::de::DeserializeOwned;
 
-    /// The variant names of `R`, from the error with which serde rejects an unknown one.
+    /// Returns the variant names of `R`, extracted from serde's error message for an unknown variant.
     fn method_names<R: DeserializeOwned>() -> Vec<String> {
-        let error = serde_json::from_str::<R>(r#""?""#).err().expect("no variant has this name").to_string();
+        let error = serde_json::from_str::<R>(r#""?""#).err().expect("an unknown variant should be rejected").to_string();
         error.split('`').skip(3).step_by(2).map(str::to_owned).collect()
     }
 

@@ -1,4 +1,4 @@
-//! Search in a user's messages, and its index (docs/guide/search.md).
+//! Routes that search a user's messages and manage the search index (docs/guide/search.md).
 
 use super::super::streaming::{self, ResponseReservation};
 use super::{Api, ChannelParam, Fields, HandlerResult, HttpError, RouteTable, response};
@@ -15,9 +15,9 @@ use wukong_hooks::search::{CONTENT_FIELD, Error, Hits, Query, ROUTE, Search, lim
 use wukong_proto::Text;
 use wukong_proto::events::is_json;
 
-/// The remedy for whoever searches while search is off.
+/// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =
-    "search is off: start the server with --search, or with search.on in its configuration";
+    "search is disabled; start the server with --search or set search.on in the configuration";
 
 pub(super) fn routes(table: RouteTable, api: &Api) -> RouteTable {
     let mut table =
@@ -25,7 +25,8 @@ pub(super) fn routes(table: RouteTable, api: &Api) -> RouteTable {
     if api.search.is_some() {
         return table.post(ROUTE, user_search);
     }
-    // The route of all plugins serves it, so that the reference's own plugin can.
+    // With built-in search disabled, the generic plugin route handles this path, so that upstream's search plugin can
+    // serve it.
     table.endpoints.push((Method::POST, ROUTE));
     table
 }
@@ -44,21 +45,21 @@ pub(super) fn search(api: &Api) -> Result<&Search, HttpError> {
     api.search.as_deref().ok_or_else(|| HttpError::new(DISABLED_MESSAGE))
 }
 
-/// GET /search/status
+/// Handles `GET /search/status`: returns the state of the search index.
 async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
     Ok(response::raw(&search(&api)?.status().await?))
 }
 
-/// POST /search/rebuild
+/// Handles `POST /search/rebuild`: starts a rebuild of the search index.
 async fn rebuild(State(api): State<Arc<Api>>) -> HandlerResult {
     search(&api)?.rebuild().await?;
     Ok(response::ok())
 }
 
-/// The members of `payload` that are not blank.
+/// Returns the non-blank fields of the query's `payload` object as `(field path, search text)` pairs.
 fn parse_field_texts(payload: &Fields) -> Result<Vec<(String, String)>, HttpError> {
     if payload.names().count() > limits::QUERY_FIELDS_MAX {
-        return Err(HttpError::new(format!("payload may name {} members at most", limits::QUERY_FIELDS_MAX)));
+        return Err(HttpError::new(format!("payload must have at most {} fields", limits::QUERY_FIELDS_MAX)));
     }
     let mut texts = Vec::new();
     for name in payload.names() {
@@ -70,7 +71,7 @@ fn parse_field_texts(payload: &Fields) -> Result<Vec<(String, String)>, HttpErro
 fn parse_field_text(path: &str, text: String) -> Result<Option<(String, String)>, HttpError> {
     if text.chars().count() > limits::QUERY_CHARS_MAX {
         return Err(HttpError::new(format!(
-            "what is searched for may have {} characters at most",
+            "the search text must have at most {} characters",
             limits::QUERY_CHARS_MAX
         )));
     }
@@ -83,7 +84,7 @@ fn parse_channel(fields: &Fields, uid: &str) -> Result<Option<ChannelKey>, HttpE
     }
     let ChannelParam { id, kind } = ChannelParam::from_fields(fields)?.require_type()?;
     let invalid =
-        |_| HttpError::new("channel_id must be the id of a channel, or the uid of the other one for channel_type 1");
+        |_| HttpError::new("channel_id must be a valid channel id, or the other user's uid for channel_type 1");
     channel::stored_key_for_read(uid, &id, kind).map(Some).map_err(invalid)
 }
 
@@ -94,7 +95,7 @@ fn parse_query(fields: &Fields) -> Result<Query, HttpError> {
     let end = usize::try_from(fields.i64("page")?.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
     if end > limits::PAGINATION_DEPTH_MAX {
         return Err(HttpError::new(format!(
-            "pages reach the newest {} matches: give end_time for older ones",
+            "pagination is limited to the newest {} matches; set end_time to find older ones",
             limits::PAGINATION_DEPTH_MAX
         )));
     }
@@ -116,16 +117,18 @@ fn parse_query(fields: &Fields) -> Result<Query, HttpError> {
     })
 }
 
+/// One search result.
 #[derive(Serialize)]
 struct HitJson<'a> {
     #[serde(flatten)]
     message: Message<'a>,
-    /// Without highlights.
+    /// The original payload without highlights, or `None` if the payload is not JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_json: Option<&'a str>,
 }
 
-/// POST /plugins/wk.plugin.search/usersearch
+/// Handles `POST /plugins/wk.plugin.search/usersearch`: searches a user's messages. The route is compatible with
+/// upstream's search plugin.
 async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let (search, query) = (search(&api)?, parse_query(&fields)?);
@@ -141,7 +144,8 @@ async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult 
     Ok(hits_response((&prefix, "]}"), hits, query, paths, reservation))
 }
 
-/// POST /message/search: an older form that back ends still have. The answer is the list alone.
+/// Handles `POST /message/search`: an older form of the search route that some backends still use. The response is only
+/// the list of messages.
 async fn keyword_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let query = parse_query(&fields)?;
@@ -149,7 +153,7 @@ async fn keyword_search(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResu
     Ok(hits_response(("[", "]"), hits, query, BTreeSet::new(), reservation))
 }
 
-/// The page, with its part of the memory.
+/// Runs the query and reads one page of matching messages. Also returns the memory reservation that covers the page.
 async fn fetch_hits(api: &Api, query: &Query) -> Result<(Hits, ResponseReservation), HttpError> {
     let search = search(api)?;
     let matches = search.find(query).await?;
@@ -157,7 +161,8 @@ async fn fetch_hits(api: &Api, query: &Query) -> Result<(Hits, ResponseReservati
     Ok((search.read_messages(query, matches).await?, reservation))
 }
 
-/// `paths`: the members of the payload that get highlights.
+/// Builds a streaming response with the hits between `prefix` and `suffix`. Matches are highlighted in the payload
+/// fields listed in `paths`.
 fn hits_response(
     (prefix, suffix): (&str, &'static str),
     hits: Hits,

@@ -1,4 +1,4 @@
-//! Messages from a back end (http-api 4.1 to 4.4).
+//! Routes that backends use to send messages and to fetch and acknowledge commands (http-api 4.1 to 4.4).
 
 use super::super::streaming;
 use super::{
@@ -21,7 +21,7 @@ use wukong_api::store::Record;
 use wukong_hooks::message::{Message, msg_no_or_generate};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
-/// Commands of one answer when the caller gives no limit.
+/// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
@@ -32,14 +32,14 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/message/syncack", command_ack)
 }
 
-/// The flags of the member `header`, and of the members beside it that newer callers use instead.
+/// Parses the message flags from the `header` object and from the top-level fields that version 3 callers use instead.
 pub(super) fn parse_flags(fields: &Fields) -> Result<Flags, HttpError> {
     let header = fields.object("header")?;
     let mut flags = Flags::default();
     for (name, flag) in
         [("no_persist", Flags::NO_PERSIST), ("red_dot", Flags::RED_DOT), ("sync_once", Flags::SYNC_ONCE)]
     {
-        // Newer callers write truth values.
+        // Version 3 callers send JSON booleans instead of 0 and 1.
         if header.boolean(name)? || fields.boolean(name)? {
             flags = flags.with(flag);
         }
@@ -47,7 +47,7 @@ pub(super) fn parse_flags(fields: &Fields) -> Result<Flags, HttpError> {
     Ok(flags)
 }
 
-/// POST /message/send
+/// Handles `POST /message/send`: sends a message and, by default, waits for the outcome.
 pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> HandlerResult {
     let (fields, params) = (Fields::parse(&body)?, Params::from_uri(&uri));
     let request = parse_send_request(&fields, &params)?;
@@ -67,20 +67,23 @@ pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Handler
     }
 }
 
-/// `known_by`: the number by which its channel would know the message again.
+/// Builds the error for a message whose outcome is unknown.
+///
+/// `dedup_key` is the `client_msg_no` with which the channel would deduplicate a retry, or `None` if a retry is not
+/// deduplicated. The error text ends with this key.
 fn unknown_outcome_error(dedup_key: Option<Text>, timeout: Duration) -> HttpError {
     let remedy = dedup_key.map_or_else(
-        || "sent again, it may come twice".to_owned(),
-        |client_msg_no| format!("send it again with the same client_msg_no, {client_msg_no}"),
+        || "a retry may deliver it twice".to_owned(),
+        |client_msg_no| format!("retry with the same client_msg_no: {client_msg_no}"),
     );
     HttpError::new(format!(
-        "no outcome within {} s, or the node that had the message was lost; whether it is stored is unknown: {remedy}",
+        "no outcome within {} s, or the node handling the message failed; it may or may not be stored; {remedy}",
         timeout.as_secs_f64()
     ))
 }
 
 fn parse_send_request(fields: &Fields, params: &Params) -> Result<SendRequest, HttpError> {
-    // Newer callers have another name for it.
+    // Version 3 callers send `sender_uid` instead of `from_uid`.
     let from_uid =
         [fields.text("from_uid")?, fields.text("sender_uid")?].into_iter().find(|uid| !uid.trim().is_empty());
     let mut setting = Setting(fields.u8("setting")?);
@@ -88,7 +91,7 @@ fn parse_send_request(fields: &Fields, params: &Params) -> Result<SendRequest, H
         setting = setting.with(Setting::STREAM);
     }
     let (channel_id, raw_msg_no) = (fields.text("channel_id")?, fields.text("client_msg_no")?);
-    // Commands to a list have numbers of the server's own (http-api 4.1).
+    // A command to a list of subscribers always gets a generated `client_msg_no` (http-api 4.1).
     let client_msg_no = msg_no_or_generate(if channel_id.trim().is_empty() { "" } else { &raw_msg_no });
     Ok(SendRequest {
         check: fields.boolean("check")?,
@@ -107,7 +110,8 @@ fn parse_send_request(fields: &Fields, params: &Params) -> Result<SendRequest, H
     })
 }
 
-/// Whether to answer once the outcome is known, which is what is done unless the caller says `wait=0`.
+/// Returns whether to wait for the outcome before responding (the default). `wait` in the query takes precedence over
+/// `wait` in the body.
 fn should_wait(fields: &Fields, params: &Params) -> Result<bool, HttpError> {
     match params.get("wait") {
         Some(value) => Ok(!matches!(value, "0" | "false")),
@@ -115,7 +119,8 @@ fn should_wait(fields: &Fields, params: &Params) -> Result<bool, HttpError> {
     }
 }
 
-/// What became of a message, for callers of every generation: flat, and within `data`.
+/// The response body of `/message/send`. The outcome appears both at the top level and in `data`, so that callers
+/// written for any upstream version can find it.
 #[derive(Serialize)]
 struct SendResponse<'a> {
     status: u16,
@@ -144,11 +149,12 @@ impl<'a> From<&'a SendResult> for SendResponse<'a> {
     }
 }
 
-/// POST /message/sendbatch
+/// Handles `POST /message/sendbatch`: sends the same message to each of several users, and returns the users for whom
+/// it failed.
 pub async fn send_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     if fields.boolean("check")? {
-        return Err(HttpError::new("a batch cannot be checked: call /message/send with check for each recipient"));
+        return Err(HttpError::new("check is not supported for batches; call /message/send with check for each recipient"));
     }
     let request = ApiRequest::SendBatch {
         from_uid: Text::from(fields.text("from_uid")?),
@@ -170,7 +176,7 @@ fn reason_name(reason: ReasonCode) -> String {
     reason.name().map_or_else(|| format!("reason {reason}"), str::to_owned)
 }
 
-/// POST /message/sync
+/// Handles `POST /message/sync`: returns a user's unacknowledged commands.
 pub async fn command_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let uid = Text::from(fields.required("uid")?);
@@ -193,10 +199,10 @@ pub async fn command_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerRe
     }
 }
 
-/// POST /message/syncack
+/// Handles `POST /message/syncack`: acknowledges the commands that the last `/message/sync` returned.
 pub async fn command_ack(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     if !api.settings.command_sync {
-        // The reference does not look at the body then.
+        // Like upstream, do not validate the body if command sync is disabled.
         return Ok(response::ok());
     }
     let fields = Fields::parse(&body)?;

@@ -1,4 +1,5 @@
-//! The one place where a node's figures are gathered, and the routes that show them (docs/operations/monitoring.md).
+//! Collects all metrics of a node, and serves `/metrics`, `/stats` and `/stats/history`
+//! (docs/operations/monitoring.md).
 
 use super::super::middleware;
 use super::rpc::ApiRpc;
@@ -20,14 +21,14 @@ use tokio::time::timeout;
 use wukong_api::histograms::Histograms;
 use wukong_net::inbox::ShardMetrics;
 
-/// A shard that does not tell its figures within this is left out.
+/// The time to wait for a shard's metrics or connection list. A shard that takes longer is omitted from the result.
 pub(super) const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.any("/metrics", metrics_page).get("/stats", current_stats).get("/stats/history", history)
 }
 
-/// Those of the shards that answer, and whether all did.
+/// Returns the index and metrics of each shard that responds in time, and whether all shards responded.
 pub(super) async fn collect_shard_metrics(api: &Api) -> (Vec<(usize, ShardMetrics)>, bool) {
     let (mut shards, mut complete) = (Vec::new(), true);
     for (shard, receiver) in api.core.request_metrics().into_iter().enumerate() {
@@ -39,7 +40,7 @@ pub(super) async fn collect_shard_metrics(api: &Api) -> (Vec<(usize, ShardMetric
     (shards, complete)
 }
 
-/// Asks every part of this node.
+/// Collects the metrics of all components of this node. Histograms are included only if all shards responded.
 pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
     let (shards, complete) = collect_shard_metrics(api).await;
     let mut metrics = metrics::shard_metrics(&shards);
@@ -54,7 +55,8 @@ pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
     NodeMetrics { metrics, histograms: complete.then_some(histograms) }
 }
 
-/// Keeps the history and follows messages, for as long as its runtime lives.
+/// Records the metrics history and runs the message tracer until the tokio runtime shuts down. Returns immediately if
+/// `api` has no monitor.
 pub async fn run_monitor(api: Arc<Api>) {
     if let Some(monitor) = &api.monitor {
         tokio::spawn(monitor.clone().run_tracer());
@@ -62,7 +64,7 @@ pub async fn run_monitor(api: Arc<Api>) {
     }
 }
 
-/// ANY /metrics
+/// Handles `/metrics` for all methods: returns this node's metrics in the Prometheus text format.
 async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
     let mut node_metrics = collect_metrics(&api).await;
     if let Some(histograms) = &node_metrics.histograms {
@@ -74,17 +76,19 @@ async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
 }
 
 pub(super) fn monitor(api: &Api) -> Result<&Arc<Monitor>, HttpError> {
-    api.monitor.as_ref().ok_or_else(|| HttpError::new("this node is not monitored"))
+    api.monitor.as_ref().ok_or_else(|| HttpError::new("monitoring is not enabled on this node"))
 }
 
-/// A parameter that counts something, if it is given.
+/// Parses an optional parameter that must be a positive integer. Returns `None` if it is missing or empty.
 pub(super) fn positive_param(params: &Params, name: &str) -> Result<Option<u64>, HttpError> {
-    let invalid = || HttpError::new(format!("{name} must be a whole number above 0"));
+    let invalid = || HttpError::new(format!("{name} must be a positive integer"));
     let value = params.get(name).filter(|text| !text.is_empty());
     value.map(|text| text.parse().ok().filter(|number| *number > 0).ok_or_else(invalid)).transpose()
 }
 
-/// What the node `only` answers, or with 0 each node of the cluster. `here` is the answer of this one.
+/// Queries the node `node_id`, or all nodes if it is 0, and returns the results by node id.
+///
+/// Remote nodes are sent `request`. The result for this node comes from `local_query`.
 pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(
     api: &Api,
     node_id: u64,
@@ -102,17 +106,17 @@ pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(
         remote.into_iter().map(|(node, response)| (node, response.map_err(HttpError::from))).collect();
     responses.insert(cluster.node(), local);
     let mut take_response =
-        |node| responses.remove(&node).unwrap_or_else(|| Err(HttpError::new("there is no link to it")));
+        |node| responses.remove(&node).unwrap_or_else(|| Err(HttpError::new("no link to the node")));
     Ok(cluster.nodes().into_iter().map(|node| (node.0.into(), take_response(node))).collect())
 }
 
-/// This node's part of `/stats`.
+/// Returns this node's contribution to `/stats`.
 pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
     let (monitor, not_ready_reason) = (monitor(api)?, cluster::check_readiness(api).await.err());
     Ok(monitor.report(&collect_metrics(api).await, not_ready_reason.as_deref()))
 }
 
-/// GET /stats
+/// Handles `GET /stats`: returns the health and recent metrics of the cluster, or of the node `node_id`.
 async fn current_stats(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let responses =
         query_nodes(&api, Params::from_uri(&uri).number("node_id"), ApiRpc::Stats, local_report(&api)).await?;
@@ -135,12 +139,12 @@ async fn current_stats(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     })))
 }
 
-/// This node's part of `/stats/history`.
+/// Returns this node's contribution to `/stats/history`.
 pub(super) async fn local_history(api: &Api, range: TimeRange) -> Result<Vec<Option<Sample>>, HttpError> {
     monitor(api)?.read_history(range).await.map_err(HttpError::new)
 }
 
-/// GET /stats/history
+/// Handles `GET /stats/history`: returns the metrics of the cluster, or of the node `node_id`, as time series.
 async fn history(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let seconds = positive_param(&params, "seconds")?.unwrap_or(limits::RANGE_SECONDS_DEFAULT);

@@ -1,4 +1,5 @@
-//! What all nodes lately did with a message or for a person (docs/operations/monitoring.md).
+//! Routes that show the recent processing steps of a message or a user across all nodes
+//! (docs/operations/monitoring.md).
 
 use super::rpc::ApiRpc;
 use super::stats::{monitor, positive_param, query_nodes};
@@ -16,15 +17,16 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
     table.get("/timeline", timeline).post("/trace", trace)
 }
 
-/// This node's part.
+/// Queries this node's timeline.
 pub(super) async fn find_local(api: &Api, query: TimelineQuery) -> Result<TimelineResult, HttpError> {
     monitor(api)?.query_timeline(query).await.map_err(HttpError::new)
 }
 
-/// The steps of all nodes, and the members of an answer that say what it may lack.
+/// Queries the timelines of all nodes. Returns the merged steps, and a JSON object that describes how complete they
+/// are.
 async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineResult, Value), HttpError> {
     if query.client_msg_no.len().max(query.uid.len()) > TIMELINE_TEXT_MAX {
-        return Err(HttpError::new(format!("no client_msg_no or uid has more than {TIMELINE_TEXT_MAX} bytes")));
+        return Err(HttpError::new(format!("client_msg_no and uid must be at most {TIMELINE_TEXT_MAX} bytes")));
     }
     let limit = query.limit;
     let responses = query_nodes(api, 0, ApiRpc::Timeline(query.clone()), find_local(api, query)).await?;
@@ -39,7 +41,7 @@ async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineRes
     Ok((merged, summary))
 }
 
-/// GET /timeline
+/// Handles `GET /timeline`: returns the steps that match a `message_id`, `client_msg_no` or `uid`.
 async fn timeline(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let query = TimelineQuery {
@@ -50,14 +52,14 @@ async fn timeline(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
             .map_or(TIMELINE_STEPS_DEFAULT, |limit| limit.min(TIMELINE_STEPS_MAX as u64) as usize),
     };
     if !query.has_message() && query.uid.is_empty() {
-        return Err(HttpError::new("give a message_id, a client_msg_no or a uid"));
+        return Err(HttpError::new("message_id, client_msg_no or uid is required"));
     }
     let (result, mut summary) = find_in_cluster(&api, query).await?;
     summary["steps"] = json!(result.rows);
     Ok(response::raw(&summary))
 }
 
-/// POST /trace
+/// Handles `POST /trace`: exports the timeline steps of a message as trace spans.
 async fn trace(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let client_msg_no = Fields::parse(&body)?.required("client_msg_no")?;
     let id = trace_id(&client_msg_no);

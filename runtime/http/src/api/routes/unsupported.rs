@@ -1,4 +1,5 @@
-//! Routes of what this server does not have: they answer as the contract says of a server without it (http-api 11.2, 12).
+//! Stubs for upstream features that this server does not have. Each route responds as the spec prescribes for a server
+//! without the feature (http-api 11.2, 12).
 
 use super::{HandlerResult, HttpError, RouteTable, response};
 use serde_json::json;
@@ -6,12 +7,12 @@ use serde_json::json;
 pub(super) fn routes(table: RouteTable) -> RouteTable {
     table
         .get("/migrate/result", migrate_result)
-        .get("/tag", || reject("there are no tags here: receivers are kept with each channel's members"))
+        .get("/tag", || reject("tags are not supported; this server takes recipients from the channel's member list"))
         .get("/tags", empty_list)
         .post("/tag/remove", || async { response::ok() })
 }
 
-/// GET /migrate/result: there is no importer of version 1 data.
+/// Handles `GET /migrate/result`: always reports completion, because this server does not migrate version 1 data.
 async fn migrate_result() -> HandlerResult {
     Ok(response::raw(&json!({"status": "completed", "step": "", "last_err": null, "try_count": 0})))
 }

@@ -1,4 +1,4 @@
-//! Users, their devices, and the system accounts (http-api 8).
+//! Routes for user tokens, devices, online status and system uids (http-api 8).
 
 use super::super::input::parse_text_list;
 use super::{
@@ -26,7 +26,7 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
         .post("/user/systemuids_remove_from_cache", system_uids_cache)
 }
 
-/// A device and its token, from the members of a request.
+/// Parses a request that sets the token of a user's device.
 pub(super) fn parse_set_token(fields: &Fields) -> Result<ApiRequest, HttpError> {
     Ok(ApiRequest::SetToken {
         uid: Text::from(fields.required("uid")?),
@@ -36,12 +36,12 @@ pub(super) fn parse_set_token(fields: &Fields) -> Result<ApiRequest, HttpError> 
     })
 }
 
-/// POST /user/token
+/// Handles `POST /user/token`: sets the login token of a user's device.
 pub async fn set_token(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     match call_shard(&api, parse_set_token(&Fields::parse(&body)?)?).await {
         Ok(ApiResponse::Done) => Ok(response::ok()),
         Ok(_) => Err(unexpected_response()),
-        // A banned or disbanded user is refused with HTTP 200.
+        // Like upstream, reject a banned or disbanded user with HTTP 200 and a reason code.
         Err(Refusal::Reason(reason)) if is_banned_or_disbanded(reason) => Ok(response::status(reason)),
         Err(refusal) => Err(refusal.into()),
     }
@@ -51,24 +51,25 @@ fn is_banned_or_disbanded(reason: ReasonCode) -> bool {
     matches!(reason, ReasonCode::BAN | ReasonCode::DISBAND)
 }
 
-/// POST /user/device_quit
+/// Handles `POST /user/device_quit`: logs out a user's devices with the given `device_flag`, or all devices if it is
+/// -1.
 pub async fn device_quit(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     let (uid, flag) = (fields.text("uid")?, fields.i64("device_flag")?);
     let flags = match flag {
-        // Apps have flags of their own beyond the three that are named.
+        // Cover every flag, because applications can define flags other than app, web and PC.
         -1 => (0..=u8::MAX).collect(),
         flag => vec![u8::try_from(flag).map_err(|_| HttpError::new("device_flag must be -1 (all) or from 0 to 255"))?],
     };
     match call_shard(&api, ApiRequest::QuitDevices { uid: Text::from(uid), flags }).await {
-        // Nobody has such a uid, so nothing is left to do: the reference says yes too.
+        // An invalid uid has no devices, so there is nothing to do. Upstream also reports success.
         Ok(ApiResponse::Done) | Err(Refusal::Invalid(_)) => Ok(response::ok()),
         Ok(_) => Err(unexpected_response()),
         Err(refusal) => Err(refusal.into()),
     }
 }
 
-/// Element of the answer of `/user/onlinestatus`.
+/// An element of the `/user/onlinestatus` response.
 #[derive(Serialize)]
 struct OnlineDeviceJson<'a> {
     uid: &'a str,
@@ -82,11 +83,11 @@ impl<'a> From<&'a OnlineDevice> for OnlineDeviceJson<'a> {
     }
 }
 
-/// POST /user/onlinestatus
+/// Handles `POST /user/onlinestatus`: returns one entry for each connection of the given users.
 pub async fn online_status(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let uids = parse_text_list(&body, limits::ONLINE_UIDS_MAX)?;
     if uids.is_empty() {
-        // Not an array, as in the reference.
+        // Like upstream, return `{"status":200}` instead of an empty array.
         return Ok(response::ok());
     }
     match call_shard(&api, ApiRequest::OnlineStatus { uids }).await? {
@@ -105,17 +106,17 @@ async fn change_system_uids(api: &Api, body: &[u8], add: bool) -> HandlerResult 
     call_expect_done(api, ApiRequest::ChangeSystemUids { uids, add }).await.map(super::ok_response)
 }
 
-/// POST /user/systemuids_add
+/// Handles `POST /user/systemuids_add`: adds system uids.
 pub async fn system_uids_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_system_uids(&api, &body, true).await
 }
 
-/// POST /user/systemuids_remove
+/// Handles `POST /user/systemuids_remove`: removes system uids.
 pub async fn system_uids_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_system_uids(&api, &body, false).await
 }
 
-/// GET /user/systemuids
+/// Handles `GET /user/systemuids`: lists the system uids.
 pub async fn system_uids(State(api): State<Arc<Api>>) -> HandlerResult {
     match call_shard(&api, ApiRequest::SystemUids).await? {
         ApiResponse::Uids(uids) => Ok(response::raw(&uids.iter().map(Text::as_str).collect::<Vec<_>>())),
@@ -123,8 +124,11 @@ pub async fn system_uids(State(api): State<Arc<Api>>) -> HandlerResult {
     }
 }
 
-/// POST /user/systemuids_add_to_cache and _remove_from_cache: what nodes of the reference tell each other. Here every shard knows
-/// a change before it is answered, so nothing is left to do.
+/// Handles `POST /user/systemuids_add_to_cache` and `POST /user/systemuids_remove_from_cache`, which only validate the
+/// body.
+///
+/// Upstream nodes call these routes to update each other's caches. This server does not need them, because every shard
+/// learns of a change before the change is acknowledged.
 pub async fn system_uids_cache(body: Bytes) -> HandlerResult {
     Fields::parse(&body)?.texts("uids", limits::SYSTEM_UIDS_MAX)?;
     Ok(response::ok())

@@ -1,4 +1,4 @@
-//! The routes of load generators.
+//! Tests for the `/bench/v1` routes, which load generators use.
 
 use super::super::BenchSettings;
 use super::{FakeShardApi, Settings, TestServer, server, server_with_settings, texts};
@@ -43,7 +43,7 @@ fn bench_routes_are_opt_in_and_require_bench_token() {
         assert_eq!(response.code, StatusCode::UNAUTHORIZED);
         assert!(response.json()["error"].is_string());
     }
-    // Without a token of their own, the manager token guards them.
+    // Without a bench token, the routes require the manager token.
     let server = bench_server(ApiResponse::Done, None, Some("secret"));
     assert_eq!(server.get("/bench/v1/snapshot").code, StatusCode::UNAUTHORIZED);
 }
@@ -115,5 +115,5 @@ fn first_failure_aborts_batch() {
     let users = json!(vec![json!({"uid": "u", "token": "t"}); 600]);
     let response = server.post("/bench/v1/users/tokens", batch("users", users));
     assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
-    assert!(server.shards.requests.lock().unwrap().len() < 600, "what was not begun is not begun");
+    assert!(server.shards.requests.lock().unwrap().len() < 600, "no calls should start after the first failure");
 }

@@ -1,4 +1,4 @@
-//! Channels, their lists, and conversations.
+//! Tests for the channel, list and conversation routes.
 
 use super::{server, texts};
 use axum::http::StatusCode;
@@ -27,13 +27,13 @@ fn create_channel_sets_all_flags_then_members() {
     let reset = server.post_ok("/channel", r#"{"channel_id":"g","channel_type":2,"reset":1}"#);
     assert_eq!(reset, change_request("g", 2, ListKind::Members, ListChange::Set(vec![])));
     server.pop_request();
-    // No members are given: none are touched.
+    // Without `subscribers`, the member list is not changed.
     for path in ["/channel", "/channel/info"] {
         let body = r#"{"channel_id":"g","channel_type":2,"disband":1,"allow_stranger":1}"#;
         let flags = ChannelFlags { disband: true, allow_stranger: true, ..ChannelFlags::default() };
         assert_eq!(server.post_ok(path, body), ApiRequest::SetChannel { channel: key("g", 2), flags });
     }
-    // The record of a uid, and of a pair.
+    // Flags can also be set on a user's own record and on a person channel.
     let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
     let user_record = server.post_ok("/channel", r#"{"channel_id":"u","channel_type":1,"ban":1,"reset":1}"#);
     assert_eq!(user_record, ApiRequest::SetChannel { channel: key("u", 1), flags });

@@ -1,4 +1,4 @@
-//! Requests that web pages can make a browser send.
+//! Tests for the protection against cross-origin requests from web pages.
 
 use super::*;
 use crate::api::BenchSettings;
@@ -14,7 +14,7 @@ fn all_endpoints() -> Vec<(Method, &'static str)> {
     route_table(&api.with_settings(settings_with_bench())).endpoints().to_vec()
 }
 
-/// The answer of a site without a manager token, and without the headers that let a page read it.
+/// Sends `request` and returns the status code and whether the response has CORS headers.
 fn status_and_cors(server: &TestServer, request: Request<Body>) -> (StatusCode, bool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let response = runtime.block_on(server.router.clone().oneshot(request)).unwrap();
@@ -38,10 +38,11 @@ fn cross_origin_requests_are_rejected_except_on_public_paths() {
             }
         }
     }
-    assert!(server.shards.requests.lock().unwrap().is_empty(), "the core was asked nothing");
+    assert!(server.shards.requests.lock().unwrap().is_empty(), "no request should reach the shards");
 }
 
-/// A page can make older browsers send a GET that does not say whose it is.
+/// Older browsers can send a cross-origin GET without any header that reveals its origin, so GET requests must have no
+/// side effects.
 #[test]
 fn get_requests_never_change_state() {
     let server = server_with_settings(fake_shards(ApiResponse::Done), None, settings_with_bench());

@@ -1,4 +1,5 @@
-//! Bodies of every route, nearly right: each is refused or understood, and nothing panics.
+//! Fuzz tests that send almost valid bodies to every POST route. Each body must be accepted or rejected without a
+//! panic.
 
 use super::*;
 use crate::api::BenchSettings;
@@ -120,7 +121,7 @@ fn random_object(g: &mut FuzzRng, depth: usize) -> String {
 fn random_body(g: &mut FuzzRng) -> Vec<u8> {
     let mut body = match g.below(16) {
         0 => g.bytes(64),
-        // Deeper than any parser wants to go.
+        // Usually exceeds the parser's nesting limit.
         1 => "[".repeat(g.below(3_000)).into_bytes(),
         2 => random_value(g, 3).into_bytes(),
         _ => random_object(g, 3).into_bytes(),
@@ -131,7 +132,8 @@ fn random_body(g: &mut FuzzRng) -> Vec<u8> {
     body
 }
 
-/// Every reader of a member gives a value of the member's type or a reason, whatever the case of its name.
+/// Calls the accessors for the field `name`, and checks that their results are consistent and respect the length
+/// limits.
 fn check_accessors(fields: &Fields, name: &str) {
     let (text, number) = (fields.text(name), fields.u64(name));
     assert!(text.is_ok() || number.is_ok() || fields.has(name));
@@ -172,7 +174,7 @@ fn fuzz_http_routes() {
     assert!(routes.len() > 40, "{routes:?}");
     run_rounds("http_routes", |g| {
         let response = servers[g.below(2)].post(g.one_of(&routes), random_body(g));
-        // 500: an answer that does not belong to the call.
+        // 500 is allowed because the fake shard's response often does not match the request type.
         let allowed_codes = [200, 400, 401, 403, 404, 409, 413, 422, 500, 501, 503];
         assert!(
             allowed_codes.contains(&response.code.as_u16()) && !response.body.is_empty(),

@@ -1,4 +1,4 @@
-//! Sending, and reading what was sent.
+//! Tests for the routes that send and read messages.
 
 use super::{TestServer, server, server_with, texts};
 use axum::http::StatusCode;
@@ -49,7 +49,7 @@ fn sent_response(reason: ReasonCode) -> ApiResponse {
 fn pop_send_request(server: &TestServer) -> SendRequest {
     match server.pop_request() {
         ApiRequest::Send(request) => *request,
-        other => panic!("asked {other:?}"),
+        other => panic!("expected a Send request, got {other:?}"),
     }
 }
 
@@ -80,7 +80,7 @@ fn send_returns_outcome_both_flat_and_nested() {
         wait: true,
     };
     assert_eq!(pop_send_request(&server), expected);
-    // A refusal is told with HTTP 200; not knowing is a failure.
+    // A rejected message returns HTTP 200 with a reason code. An unknown outcome returns HTTP 400.
     let response = super::server(sent_response(ReasonCode::BAN)).post("/message/send", body);
     assert_eq!(
         (response.code, &response.json()["data"]["reason"], &response.json()["reason"]),
@@ -291,7 +291,7 @@ fn max_message_seq_returns_latest_seq() {
     for path in ["max_message_seq?channel_id=b&channel_type=1", "max_message_seq?channel_type=2", "last_message"] {
         assert_eq!(server.get(&format!("/channel/{path}")).code, StatusCode::BAD_REQUEST, "{path}");
     }
-    // The pair does not say who reads.
+    // The id `a@b` does not identify the reader, so `login_uid` is still required.
     assert_eq!(server.get("/channel/last_message?channel_id=a%40b&channel_type=1").code, StatusCode::BAD_REQUEST);
 }
 

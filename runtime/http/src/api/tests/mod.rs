@@ -1,4 +1,5 @@
-//! Envelopes and quirks, against the real router and a core that answers what it is told.
+//! Tests the HTTP API with the real router and a fake shard. This module has the shared helpers and the tests for
+//! response envelopes, authentication and other general behavior.
 
 mod bench;
 mod channels;
@@ -24,11 +25,12 @@ use wukong_net::inbox::{ConnPage, ShardMetrics};
 use wukong_net::shards::ShardApi;
 use wukong_proto::{ReasonCode, Text};
 
+/// A fake node with one shard. It records every request and always returns `response`.
 struct FakeShardApi {
     response: ApiResponse,
     requests: Mutex<Vec<ApiRequest>>,
     not_ready_reason: Option<String>,
-    /// Of the only shard.
+    /// The metrics that the shard reports.
     metrics: ShardMetrics,
     connections: ConnPage,
 }
@@ -121,7 +123,7 @@ impl TestServer {
             let (parts, body) = response.into_parts();
             let body = to_bytes(body, usize::MAX).await.unwrap();
             for name in ["origin", "credentials", "headers", "methods"] {
-                assert!(parts.headers.contains_key(format!("access-control-allow-{name}")), "CORS on every answer");
+                assert!(parts.headers.contains_key(format!("access-control-allow-{name}")), "every response should have CORS headers");
             }
             TestResponse { code: parts.status, headers: parts.headers, body: String::from_utf8(body.to_vec()).unwrap() }
         })
@@ -132,7 +134,7 @@ impl TestServer {
     }
 
     fn post(&self, path: &str, body: impl Into<Body>) -> TestResponse {
-        // The reference ignores the content type.
+        // The content type must be ignored, as in upstream.
         self.send(Request::post(path).header("content-type", "text/weird").body(body.into()).unwrap())
     }
 
@@ -140,7 +142,8 @@ impl TestServer {
         self.shards.requests.lock().unwrap().pop().unwrap()
     }
 
-    /// 400 with the envelope of every failure, before the core is asked anything. Gives what it says.
+    /// Asserts that a POST is rejected with 400 and the error envelope before it reaches a shard. Returns the error
+    /// message.
     fn assert_rejected(&self, path: &str, body: &str) -> String {
         let response = self.post(path, body.to_owned());
         let value = response.json();
@@ -154,7 +157,7 @@ impl TestServer {
         msg
     }
 
-    /// `{"status":200}`, and what the core was asked.
+    /// Asserts that a POST returns `{"status":200}`. Returns the last request that the shard received.
     fn post_ok(&self, path: &str, body: &str) -> ApiRequest {
         let response = self.post(path, body.to_owned());
         assert_eq!((response.code, response.json()), (StatusCode::OK, json!({"status": 200})), "{path} {body}");
@@ -250,7 +253,7 @@ fn conversation_sync_returns_array_without_envelope() {
         page_size: 50,
     };
     assert_eq!(server.pop_request(), ApiRequest::ConversationSync(expected));
-    // Only 1 counts as true.
+    // Only the value 1 means true.
     server.post("/conversation/sync", r#"{"uid":"a","only_unread":2}"#);
     assert!(matches!(server.pop_request(), ApiRequest::ConversationSync(q) if !q.only_unread));
 }
@@ -324,7 +327,7 @@ fn token_is_required_except_for_preflight_and_probes() {
         }
         let response = server.send(request.body(Body::empty()).unwrap());
         assert_eq!(response.code, StatusCode::UNAUTHORIZED);
-        let expected = if token.is_some() { "the header `token` is not" } else { "the header `token` is missing" };
+        let expected = if token.is_some() { "the `token` header is incorrect" } else { "the `token` header is missing" };
         assert!(response.body.contains(expected) && response.body.contains("WK_MANAGERTOKEN"), "{}", response.body);
     }
     let response = server.send(Request::get("/metrics").header("Token", "secret").body(Body::empty()).unwrap());
@@ -343,7 +346,7 @@ fn oversized_body_returns_413() {
         Request::post("/user/token").header("transfer-encoding", "chunked").body(large_body().into()).unwrap();
     let response = server.send(chunked);
     assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::PAYLOAD_TOO_LARGE, json!(413)));
-    // Three megabytes are more than the framework's own default.
+    // A body of 3 MiB is accepted, although it exceeds axum's default limit.
     let body = format!(r#"{{"uid":"u","token":"t"}}{}"#, " ".repeat(3 << 20));
     assert_eq!(server.post("/user/token", body).code, StatusCode::OK);
 }

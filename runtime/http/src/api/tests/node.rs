@@ -1,4 +1,4 @@
-//! Addresses for many, connections, and the figures of the node.
+//! Tests for `/connz`, `/conn/*`, `/varz` and `/route/batch`.
 
 use super::{FakeShardApi, Settings, TestServer, server, server_with_settings};
 use axum::http::StatusCode;
@@ -71,7 +71,7 @@ fn connz_lists_sorts_and_filters_connections() {
     let server = server_with_conns();
     let all = server.get("/connz").json();
     assert_eq!((&all["total"], &all["offset"], &all["limit"]), (&json!(4), &json!(0), &json!(20)));
-    assert_eq!(uids(&all), ["bob", "anton", "ann"], "by id");
+    assert_eq!(uids(&all), ["bob", "anton", "ann"], "the default order is by id");
     let mut first = all["connections"][0].clone();
     let last_activity = first.as_object_mut().unwrap().remove("last_activity").unwrap();
     assert!(last_activity.as_str().is_some_and(|t| t.ends_with('Z') && t.len() == 24), "{last_activity}");
@@ -90,7 +90,7 @@ fn connz_lists_sorts_and_filters_connections() {
         ("sort=inMsgDesc&limit=1", &["bob"]),
         ("sort=idle&offset=1&limit=1", &["anton"]),
         ("sort=nonsense&uid=an", &["anton", "ann"]),
-        ("uid=nobody", &[]),
+        ("uid=unknown", &[]),
         ("offset=9", &[]),
         ("node_id=1001&limit=1", &["bob"]),
     ] {

@@ -1,4 +1,5 @@
-//! The OpenAPI description names what is served, and nothing else. `tests/e2e/openapi.rs` tries each route.
+//! Checks that the OpenAPI description lists exactly the routes that are served. `tests/e2e/openapi.rs` calls each
+//! route.
 
 use super::super::routes::route_table;
 use super::*;

@@ -1,4 +1,4 @@
-//! Users, devices, system accounts; and what this server does not have.
+//! Tests for the user, device and system uid routes, and for the stubs of unsupported features.
 
 use super::{server, texts};
 use axum::body::Body;
@@ -16,8 +16,8 @@ fn device_quit_maps_flag_to_devices() {
     assert_eq!(quit("-1"), expected(&(0..=255).collect::<Vec<u8>>()));
     assert_eq!(quit("1"), expected(&[1]));
     assert_eq!(quit("null"), expected(&[0]));
-    // Nobody has no devices.
-    let invalid_uid = super::server(ApiResponse::Refused(Refusal::invalid("a uid must be")));
+    // An invalid uid has no devices, so the request succeeds.
+    let invalid_uid = super::server(ApiResponse::Refused(Refusal::invalid("invalid uid")));
     assert_eq!(invalid_uid.post("/user/device_quit", r#"{"device_flag":-1}"#).json(), json!({"status": 200}));
     let busy = super::server(ApiResponse::Refused(Refusal::Busy));
     assert_eq!(busy.post("/user/device_quit", r#"{"uid":"u"}"#).code, StatusCode::BAD_REQUEST);
@@ -31,7 +31,7 @@ fn online_status_lists_one_entry_per_connection() {
     let server = server(ApiResponse::Online(vec![device.clone(), device]));
     let response = server.post("/user/onlinestatus", r#"["u","v"]"#).json();
     assert_eq!(response[0], json!({"uid": "u", "device_flag": 2, "online": 1}));
-    assert_eq!(response.as_array().map(Vec::len), Some(2), "one for each connection");
+    assert_eq!(response.as_array().map(Vec::len), Some(2), "expected one entry per connection");
     assert_eq!(server.pop_request(), ApiRequest::OnlineStatus { uids: texts(&["u", "v"]) });
     for empty_body in ["[]", "null"] {
         assert_eq!(server.post("/user/onlinestatus", empty_body).json(), json!({"status": 200}));
