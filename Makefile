@@ -3,8 +3,8 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compilers server run cluster dist-server dist image bench web clean
-.PHONY: check fmt fmt-check clippy tidy gate deny
+.PHONY: help setup compilers server run cluster dist-server dist image bench web book clean
+.PHONY: check fmt fmt-check clippy tidy doc gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
 .PHONY: simulator sim sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
 
@@ -34,9 +34,10 @@ SIM := $(TARGET)/debug/sim
 # End-to-end tests mostly wait, so at least six run at a time.
 export RUST_TEST_THREADS ?= $(shell n=$$(nproc); echo $$((n < 6 ? 6 : n)))
 
-help: ## this list
+help:
 	@echo "First time on a machine with Rust: make run, or make test. Both install what they need."
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "  make %-16s %s\n", $$1, $$2 }'
+	@awk -F':.*## ' '/^# --- / { gsub(/^# --- | -+$$/, ""); printf "\n%s:\n", $$0; grouped = 1 } \
+		grouped && /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # --- Build and run ----------------------------------------------------------------------------------------------------
 
@@ -52,9 +53,9 @@ server: setup
 	@cargo build $(LOCKED) --release -p wukong-runtime && ln -sfn "$(TARGET)/release/wukongim" wukongim
 
 run: server ## build the server and run it: make run ARGS="--data-dir DIR"
-	@exec "$(TARGET)/release/wukongim" run $(ARGS)
+	@exec ./wukongim run $(ARGS)
 
-cluster: server ## three nodes on this machine, until ctrl-C (docs/operations/cluster.md)
+cluster: server ## run three nodes on this machine until Ctrl-C
 	@exec scripts/cluster.sh ./wukongim $(ARGS)
 
 # With link-time optimization, for packages and benchmarks.
@@ -62,26 +63,29 @@ dist-server: setup
 	@test -x "$(TARGET)/dist/wukongim" || echo "server: the first dist build takes a few minutes"
 	@cargo build $(LOCKED) --profile dist -p wukong-runtime
 
-dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/ (docs/operations/operating.md); BINARY=FILE packages that binary
+dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/; BINARY=FILE packages that binary
 	@scripts/dist.sh archive "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
-image: $(if $(BINARY),,dist-server) ## a container image, in dist/: make image BINARY=FILE
+image: $(if $(BINARY),,dist-server) ## build a container image in dist/: make image BINARY=FILE
 	@scripts/setup.sh image
 	@scripts/dist.sh image "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
-bench: dist-server ## benchmark a local node: make bench BENCH="--workload fan-out --self-host" (docs/reference/benchmarks.md)
+bench: dist-server ## benchmark a local node: make bench BENCH="--workload fan-out --self-host"
 	"$(TARGET)/dist/wukongim" bench $(BENCH)
 
 web: ## rebuild the pages in web/ after a change (needs Node): make web ARGS=chat
 	@scripts/clients.sh web
 	node web/build.mjs $(ARGS)
 
+book: ## render docs/ with mdBook into target/book (installs mdBook if it is missing)
+	"$$(scripts/mdbook.sh)" build docs --dest-dir "$(TARGET)/book"
+
 clean: ## remove the build artifacts of this clone; keeps the RocksDB library
 	cargo clean
 
 # --- Lints ------------------------------------------------------------------------------------------------------------
 
-check: setup fmt-check clippy tidy gate deny ## format, clippy, repository rules, no_std gate, licenses; changes no file
+check: setup fmt-check clippy tidy doc gate deny ## run all checks: format, clippy, repository rules, rustdoc, no_std gate, licenses
 
 fmt: ## format everything
 	cargo fmt --all && rustfmt --edition 2024 core/gate/src/lib.rs
@@ -94,46 +98,49 @@ clippy:
 	@# The server as `make run` builds it: without mutants, and without the features that only tests enable.
 	cargo clippy $(LOCKED) -p wukong-runtime -- -D warnings
 
-tidy: ## the repository rules (tests/tidy)
+tidy: ## check the repository rules (tests/tidy)
 	$(CARGO_TEST) -q --test tidy
+
+doc: ## build the API documentation in target/doc; warnings are errors
+	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --workspace --no-deps --lib --document-private-items
 
 gate: ## check that core and proto build without std
 	@scripts/gate.sh $(ARGS)
 
-deny: ## licenses, bans, sources and advisories of third-party crates
+deny: ## check the licenses, bans, sources and advisories of third-party crates
 	@scripts/deny.sh
 
 # --- Tests ------------------------------------------------------------------------------------------------------------
 
-test: setup ## unit and end-to-end tests that need no other software: make test ARGS="-p wukong-core --lib channel::"
+test: setup ## run the tests that need no other software: make test ARGS="-p wukong-core --lib"
 	$(if $(ARGS),cargo test $(LOCKED) $(ARGS),$(CARGO_TEST))
 
 SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: browser:: plugins:: strace:: openssl:: terminal::
 
-smoke: ## a published SDK, a browser, our own plugins and strace against the server (needs Node and Python)
+smoke: ## test with a published SDK, a browser, plugins and strace (needs Node and Python)
 	@scripts/setup.sh smoke
 	$(CARGO_TEST) --test external -- --ignored --skip published_plugins:: $(SMOKE_TESTS)
 
 # `--test '[!e]*' --test e2e` selects every integration test binary except external. `make chaos` runs the chaos test.
 # Some slow tests are load tests, which need an optimized server and most of the machine.
-test-slow: server ## the ignored tests outside tests/external, against the release server
+test-slow: server ## run the ignored tests outside tests/external against the release server
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" RUST_TEST_THREADS=2 \
 		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
 
-test-external: ## all tests against other software (needs Node, Python and Go): make test-external ARGS=sdk::go_sdk
+test-external: ## run all tests against other software (needs Node, Python and Go)
 	@scripts/setup.sh external
 	@test -n "$${WUKONG_PLUGINS:-}" || echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
 	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) $(ARGS)
 
-test-cluster: server ## the compatibility and SDK tests against three nodes, one of which is killed during each test
+test-cluster: server ## run the compatibility and SDK tests on three nodes while one node is killed
 	@scripts/setup.sh external
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
 		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- --include-ignored $(or $(ARGS),compat:: sdk::)
 
-test-properties: compilers ## the property tests with another seed: make test-properties FIRST_SEED=7
+test-properties: compilers ## run the property tests with another seed: make test-properties FIRST_SEED=7
 	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test core
 
-nightly: ## everything that CI does not run: make nightly PART="seeds chaos" (scripts/nightly.sh lists the parts)
+nightly: ## run everything that CI omits: make nightly PART="seeds chaos" (see scripts/nightly.sh)
 	@scripts/nightly.sh $(PART)
 
 # --- Simulation, fuzzing and chaos ------------------------------------------------------------------------------------
@@ -190,6 +197,6 @@ fuzz: setup ## fuzz all targets for this long in total: make fuzz SECONDS=600
 fuzz-decoders: compilers ## fuzz the targets that need no RocksDB
 	fuzz/run.sh $(SECONDS) decoders
 
-chaos: server ## three processes under load and faults: make chaos SECONDS=300 SEED=7 FAULTS=Kill,Partition RATE=1000
+chaos: server ## inject faults into three real nodes: make chaos SECONDS=300 SEED=7 FAULTS=Kill,Partition
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
 		CHAOS_FAULTS=$(FAULTS) $(CARGO_TEST) --test e2e -- --ignored --nocapture chaos::

@@ -1,4 +1,6 @@
-//! An allocator that counts, and the one place with unsafe code: it passes every call on to the system's.
+//! A global allocator that counts allocations per thread and forwards every call to the system allocator.
+//!
+//! This is the only module of the crate that uses unsafe code.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -8,14 +10,14 @@ thread_local! {
     static STATS: Cell<AllocStats> = const { Cell::new(AllocStats { allocations: 0, bytes: 0, live_bytes: 0 }) };
 }
 
-/// What the current thread allocated.
+/// Allocation counts of one thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocStats {
-    /// Allocations, a growing reallocation included.
+    /// The number of allocations. A reallocation counts as one if it grows the block.
     pub allocations: u64,
-    /// Bytes asked for by them; of a reallocation, what it added.
+    /// The total bytes requested. A reallocation counts only the bytes that it adds.
     pub bytes: u64,
-    /// Bytes allocated less bytes freed.
+    /// Bytes allocated minus bytes freed. Negative if more was freed than allocated.
     pub live_bytes: i64,
 }
 
@@ -27,12 +29,14 @@ impl AddAssign for AllocStats {
     }
 }
 
-/// The counting allocator; a program that wants counts installs it:
-/// `#[global_allocator] static ALLOCATOR: Counting = Counting;`
+/// An allocator that records [`AllocStats`] for each thread.
+///
+/// Install it in the test or benchmark binary:
+/// `#[global_allocator] static ALLOCATOR: CountingAllocator = CountingAllocator;`
 pub struct CountingAllocator;
 
 fn record(allocations: u64, bytes: usize, freed: usize) {
-    // During the end of a thread its count is gone, and nobody asks.
+    // The thread-local may be unavailable while the thread exits. The counts are no longer needed then.
     let _ = STATS.try_with(|stats| {
         let mut current = stats.get();
         current += AllocStats { allocations, bytes: bytes as u64, live_bytes: bytes as i64 - freed as i64 };
@@ -40,36 +44,38 @@ fn record(allocations: u64, bytes: usize, freed: usize) {
     });
 }
 
-// SAFETY: every method hands its arguments unchanged to the system's allocator and returns its answer; counting
-// touches a thread-local cell that is initialised at compile time and so never allocates.
+// SAFETY: Every method passes its arguments unchanged to the system allocator and returns its result. Counting only
+// uses a const-initialized thread-local `Cell`, so it never allocates.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         record(1, layout.size(), 0);
-        // SAFETY: as promised by our caller.
+        // SAFETY: The caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         record(1, layout.size(), 0);
-        // SAFETY: as promised by our caller.
+        // SAFETY: The caller upholds the contract of `GlobalAlloc::alloc_zeroed`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         record(0, 0, layout.size());
-        // SAFETY: as promised by our caller.
+        // SAFETY: The caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let (grown, shrunk) = (size.saturating_sub(layout.size()), layout.size().saturating_sub(size));
         record(u64::from(grown > 0), grown, shrunk);
-        // SAFETY: as promised by our caller.
+        // SAFETY: The caller upholds the contract of `GlobalAlloc::realloc`.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }
 
-/// What `work` allocates on this thread. Zeros where [`Counting`] is not installed.
+/// Runs `work` and returns its result together with the allocations that it made on this thread.
+///
+/// All counts are zero unless [`CountingAllocator`] is the global allocator.
 pub fn count_allocs<T>(work: impl FnOnce() -> T) -> (T, AllocStats) {
     let before = STATS.get();
     let result = work();

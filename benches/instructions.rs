@@ -1,7 +1,9 @@
-//! Instructions of one shard per message of the workload `pairs`, counted by valgrind: `cargo bench -p wukong-benches --bench instructions`.
-//! The same on every machine with the same compiler, however busy; what the clock says is `micro.rs`. Nothing is asserted.
+//! Counts the instructions that one shard executes per message of the `pairs` workload, using valgrind.
 //!
-//! `CALLGRIND_OUT=FILE` keeps the profile of the last line, for `callgrind_annotate`.
+//! Run it with `cargo bench -p wukong-benches --bench instructions`. The count depends on the compiler, but not on the
+//! host or its load. For wall-clock times, see `micro.rs`. This benchmark has no assertions on the results.
+//!
+//! Set `CALLGRIND_OUT=FILE` to save the profile of the last measurement for `callgrind_annotate`.
 
 use std::process::{Command, Stdio};
 
@@ -10,10 +12,10 @@ use wukong_proto::Text;
 
 const PAIRS: usize = 1000;
 const MESSAGES: usize = 20_000;
-/// Where counting begins and ends.
+/// The function pattern for callgrind's `--toggle-collect`. Only instructions inside this function are counted.
 const COUNTED_FUNCTION: &str = "*run_in_shard*";
 
-/// The rounds that are counted, each of `per_round` messages of 256 bytes; all pairs in turn.
+/// Warms up, then sends `messages` counted messages of 256 bytes, `per_round` per round, cycling through all pairs.
 fn run_workload(per_round: usize, messages: usize) {
     let mut world = World::new();
     let pairs = connect_pairs(&mut world, PAIRS);
@@ -29,10 +31,10 @@ fn run_workload(per_round: usize, messages: usize) {
     world.take_stats();
     world.count_instructions();
     run_rounds(&mut world, messages);
-    assert_eq!(world.take_stats().acked, messages as u64, "one SENDACK per SEND");
+    assert_eq!(world.take_stats().acked, messages as u64, "expected one SENDACK per SEND");
 }
 
-/// The instructions of one run; None: there is no valgrind.
+/// Runs this executable under valgrind and returns the instruction count, or `None` if valgrind cannot be started.
 fn count_instructions(per_round: usize) -> Option<u64> {
     let out_file = std::env::var("CALLGRIND_OUT").unwrap_or_else(|_| "/dev/null".into());
     let output = Command::new("valgrind")
@@ -42,7 +44,7 @@ fn count_instructions(per_round: usize) -> Option<u64> {
             &format!("--callgrind-out-file={out_file}"),
         ])
         .args(std::env::var("CALLGRIND_ARGS").iter().flat_map(|extra| extra.split_whitespace()))
-        .arg(std::env::current_exe().expect("the path of this program"))
+        .arg(std::env::current_exe().expect("path of the current executable"))
         .arg(format!("workload={per_round}"))
         .stdout(Stdio::null())
         .output()
@@ -53,24 +55,28 @@ fn count_instructions(per_round: usize) -> Option<u64> {
         eprintln!("{stderr}");
     }
     stderr.lines().find_map(|line| line.split_once("Collected : ")).map(|(_, counts)| {
-        counts.split_whitespace().next().and_then(|n| n.parse().ok()).expect("a count of instructions")
+        counts
+            .split_whitespace()
+            .next()
+            .and_then(|n| n.parse().ok())
+            .expect("valgrind should print an instruction count")
     })
 }
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
     if let Some(per_round) = args.iter().find_map(|arg| arg.strip_prefix("workload=")) {
-        return run_workload(per_round.parse().expect("a number"), MESSAGES);
+        return run_workload(per_round.parse().expect("workload=N requires a number"), MESSAGES);
     }
-    // `cargo test` builds this as well and runs it with --test.
+    // Skip the benchmark when cargo runs this target with `--test`.
     if args.iter().any(|arg| arg == "--test") {
         return;
     }
     println!("one shard, instructions per message");
     for per_round in [1, 10, 100] {
         match count_instructions(per_round) {
-            Some(n) => println!("{per_round:>4} messages in one wake-up {:>10}", n / MESSAGES as u64),
-            None => return println!("valgrind is not installed: nothing is counted"),
+            Some(n) => println!("{per_round:>4} messages per turn {:>10}", n / MESSAGES as u64),
+            None => return println!("cannot count instructions: valgrind is not installed"),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Times of the parts of a message's path, printed: `cargo bench -p wukong-benches`. Nothing is asserted.
+//! Micro-benchmarks for the steps on a message's path: encryption, the codec, the node link and the shard.
+//!
+//! Run them with `cargo bench -p wukong-benches`. The timings are printed, not asserted.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -16,7 +18,7 @@ use wukong_proto::{Flags, Recv, Send, Text, decode_one, encode_recv, encode_send
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Runs `work` for half a second, and prints time and allocations of one call.
+/// Calls `work` repeatedly for half a second, then prints the time and allocations per call.
 fn measure(name: &str, mut work: impl FnMut()) {
     work();
     let ((), allocs) = count_allocs(&mut work);
@@ -33,10 +35,12 @@ fn measure(name: &str, mut work: impl FnMut()) {
 }
 
 fn keys() -> Keys {
-    KeyPair::new([7; 32]).derive_keys(KeyPair::new([9; 32]).public(), "0123456789abcdef").expect("usable keys")
+    KeyPair::new([7; 32])
+        .derive_keys(KeyPair::new([9; 32]).public(), "0123456789abcdef")
+        .expect("key exchange should succeed")
 }
 
-/// A frame with items of the log, from the queue of one node to the items that the other one is handed.
+/// Measures encoding and decoding a link frame that carries 64 Raft log entries.
 fn bench_link() {
     let replica = |node: u16| Replica { node: NodeId(node), store: StoreId(u128::from(node)) };
     let links = |node: u16| {
@@ -72,9 +76,9 @@ fn bench_link() {
     let (mut from, to, mut out) = (links(1), links(2), Vec::new());
     from.send(NodeId(2), SlotId(0), item.clone());
     from.flush(Default::default(), &mut out);
-    let Some(link::Output::Frame { frame, .. }) = out.pop() else { panic!("a frame") };
+    let Some(link::Output::Frame { frame, .. }) = out.pop() else { panic!("expected a frame") };
     measure("queue and encode", || {
-        // A fresh copy: nobody credits what it sends.
+        // Use a fresh copy each time, because the receiver never returns credit in this benchmark.
         let mut from = from.clone();
         from.send(NodeId(2), SlotId(0), item.clone());
         from.flush(Default::default(), &mut out);
@@ -83,14 +87,14 @@ fn bench_link() {
     let mut items = Vec::new();
     measure("decode", || {
         items.clear();
-        to.clone().receive(NodeId(1), Incarnation(1), black_box(&frame), &mut items).expect("our own");
+        to.clone().receive(NodeId(1), Incarnation(1), black_box(&frame), &mut items).expect("frame should decode");
     });
     assert_eq!(items, [item]);
     println!("{:<34} {:>10} bytes", "frame", frame.len());
 }
 
 fn main() {
-    // `cargo test` builds this as well and runs it with --test.
+    // Skip the benchmark when cargo runs this target with `--test`.
     if std::env::args().any(|arg| arg == "--test") {
         return;
     }
@@ -135,13 +139,13 @@ fn main() {
     let mut out = BytesMut::with_capacity(1024);
     measure("encode SEND", || {
         out.clear();
-        encode_send(&send, 5, &mut out).expect("short");
+        encode_send(&send, 5, &mut out).expect("SEND should fit in a frame");
     });
     let frame = out.clone().freeze();
     measure("decode SEND", || drop(black_box(decode_one(black_box(&frame), 5))));
     measure("encode RECV", || {
         out.clear();
-        encode_recv(&recv, 5, &mut out).expect("short");
+        encode_recv(&recv, 5, &mut out).expect("RECV should fit in a frame");
     });
     let frame = out.clone().freeze();
     measure("decode RECV", || drop(black_box(decode_one(black_box(&frame), 5))));
@@ -149,7 +153,7 @@ fn main() {
     println!("link between two nodes, 64 entries of 300 bytes");
     bench_link();
 
-    println!("one shard, its time alone, per message");
+    println!("one shard, per message (time spent in the shard only)");
     for per_round in [1_usize, 10, 100, 1000] {
         let mut world = World::new();
         let pairs = connect_pairs(&mut world, 1000);
@@ -162,9 +166,6 @@ fn main() {
         let stats = world.take_stats();
         let nanos = stats.per_message(stats.shard_time.as_nanos() as u64);
         let allocations = stats.per_message(stats.allocs.allocations);
-        println!(
-            "{:<34} {nanos:>10.0} ns {allocations:>5.1} allocations",
-            format!("{per_round} messages in one wake-up")
-        );
+        println!("{:<34} {nanos:>10.0} ns {allocations:>5.1} allocations", format!("{per_round} messages per turn"));
     }
 }

@@ -1,9 +1,14 @@
-//! What a stored message costs the storage thread: `cargo bench -p wukong-benches --bench storage`. The real thread and a real
-//! RocksDB in the temporary directory get the batches that a shard makes of the workload `pairs`, and the kernel says how long each thread had a
-//! processor: that hardly depends on who else uses the machine. Nothing is asserted.
+//! Measures the CPU time that the storage thread and RocksDB use per stored message.
 //!
-//! `STORED=N` messages are there before counting begins (a million), `COUNTED=N` are counted (300,000), `BATCH=N` come in one
-//! wake-up of the shard (30).
+//! Run it with `cargo bench -p wukong-benches --bench storage`. A shard generates the write batches of the `pairs`
+//! workload, and the real storage thread writes them to a RocksDB database in the temporary directory. CPU time is read
+//! per thread from the kernel, so other load on the host has little effect. The results are printed, not asserted.
+//!
+//! Environment variables:
+//!
+//! - `STORED`: messages written before the measurement starts (default 1,000,000).
+//! - `COUNTED`: messages measured (default 300,000).
+//! - `BATCH`: messages per turn of the shard (default 30).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +28,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const PAIRS: usize = 1000;
 
-/// Batches of `per_round` messages of 256 bytes, all pairs in turn; the first ones are those of their channels.
+/// Runs a shard on a new thread and returns a stream of its write batches, one `Vec` per round.
+///
+/// Each round has `per_round` messages of 256 bytes, cycling through all pairs. The first `Vec` holds the batches that
+/// create the channels.
 fn generate_batches(per_round: usize) -> Receiver<Vec<WriteBatch>> {
     let (sender, batches) = sync_channel(1024);
     thread::spawn(move || {
@@ -42,10 +50,10 @@ fn generate_batches(per_round: usize) -> Receiver<Vec<WriteBatch>> {
     batches
 }
 
-/// Microseconds that each kind of thread of this process had a processor.
+/// Returns the CPU time of this process in microseconds, summed by thread name.
 fn cpu_time_by_thread() -> BTreeMap<String, f64> {
     let mut by_name = BTreeMap::new();
-    for task in fs::read_dir("/proc/self/task").expect("a Linux system").flatten() {
+    for task in fs::read_dir("/proc/self/task").expect("this benchmark requires Linux").flatten() {
         let read = |file| fs::read_to_string(task.path().join(file)).unwrap_or_default();
         let time = read("schedstat").split_whitespace().next().and_then(|ns| ns.parse::<f64>().ok());
         *by_name.entry(read("comm").trim().to_owned()).or_default() += time.unwrap_or_default() / 1000.0;
@@ -58,24 +66,25 @@ fn env_number(name: &str, default: usize) -> usize {
 }
 
 fn main() {
-    // `cargo test` builds this as well and runs it with --test.
+    // Skip the benchmark when cargo runs this target with `--test`.
     if std::env::args().any(|arg| arg == "--test") {
         return;
     }
     let (stored, counted, per_round) =
         (env_number("STORED", 1_000_000), env_number("COUNTED", 300_000), env_number("BATCH", 30));
     let path = std::env::temp_dir().join(format!("wukong-bench-storage-{}", std::process::id()));
-    let dir = DataDir::open(&path, NodeId(1), None).expect("a folder in the temporary directory");
+    let dir = DataDir::open(&path, NodeId(1), None).expect("failed to create the data directory");
     let (sender, synced) = channel();
     let sink = Box::new(move |_, ops: Vec<_>| sender.send(ops.len()).unwrap_or_default());
-    let (storage, mut stores) = Storage::start(dir, 1, StorageOptions::default(), sink).expect("a new database");
+    let (storage, mut stores) =
+        Storage::start(dir, 1, StorageOptions::default(), sink).expect("failed to start storage");
     let (mut store, batches) = (stores.remove(0), generate_batches(per_round));
     let mut write = |rounds: usize| {
         for round in batches.iter().take(rounds) {
             let mut pending = round.len();
             round.into_iter().for_each(|batch| persist(&mut store, batch));
             while pending > 0 {
-                pending -= synced.recv().expect("the storage lives");
+                pending -= synced.recv().expect("storage thread exited");
             }
         }
     };
@@ -84,21 +93,21 @@ fn main() {
     write(counted / per_round);
     let (after, elapsed, stats_after) = (cpu_time_by_thread(), start.elapsed(), storage.sample());
     drop((stores, store));
-    storage.close().expect("nothing failed");
-    fs::remove_dir_all(&path).expect("our own folder");
+    storage.close().expect("failed to close storage");
+    fs::remove_dir_all(&path).expect("failed to remove the data directory");
 
     let messages = (counted / per_round * per_round) as f64;
-    println!("{messages} messages of 256 bytes, {per_round} in one wake-up, {stored} stored before; per message:");
+    println!("{messages} messages of 256 bytes, {per_round} per turn, {stored} already stored; per message:");
     for (thread, label) in [("storage", "storage thread"), ("rocksdb:high", "flush"), ("rocksdb:low", "compaction")] {
         let time = after.get(thread).unwrap_or(&0.0) - before.get(thread).unwrap_or(&0.0);
-        println!("  {label:<18} {:>8.2} us of processor", time / messages);
+        println!("  {label:<18} {:>8.2} us of CPU time", time / messages);
     }
     println!("  {:<18} {:>8.2}", "rows", (stats_after.rows - stats_before.rows) as f64 / messages);
     println!("  {:<18} {:>8.1}", "bytes", (stats_after.bytes - stats_before.bytes) as f64 / messages);
     println!("  {:<18} {:>8.4}", "syncs", (stats_after.syncs - stats_before.syncs) as f64 / messages);
     println!(
-        "  {:<18} {:>8.2} us by the clock, of no meaning beside others",
-        "all",
+        "  {:<18} {:>8.2} us of wall-clock time (not meaningful on a busy host)",
+        "total",
         elapsed.as_secs_f64() * 1e6 / messages
     );
 }

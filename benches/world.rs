@@ -1,5 +1,7 @@
-//! One shard, a store in memory and clients, in the rhythm of the real shell: all inputs of a wake-up, one drain, one
-//! sync for everything that waits for the disk.
+//! A benchmark harness that runs one shard with an in-memory store and scripted clients.
+//!
+//! It drives the shard like the real runtime: it delivers all inputs of a turn, drains the outputs, and then completes
+//! all pending writes with a single sync.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,78 +17,84 @@ use wukong_proto::{Flags, ReasonCode, Text};
 
 use crate::counting::{AllocStats, count_allocs};
 
+/// Nanoseconds per millisecond.
 const MS: u64 = 1_000_000;
 
-/// What the shard did since the tally was last taken.
+/// Counts of the shard's work since the last call to [`World::take_stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStats {
-    /// Allocations inside the shard, and the time spent there (for printing only).
+    /// Allocations made inside the shard.
     pub allocs: AllocStats,
+    /// Wall-clock time spent inside the shard. It is only printed, never asserted.
     pub shard_time: Duration,
-    /// Accepted SENDs.
+    /// SENDs that were acknowledged with success.
     pub acked: u64,
-    /// RECVs that clients saw.
+    /// RECV frames that clients received.
     pub delivered: u64,
-    /// Rounds of the storage thread that something waited for.
+    /// Simulated syncs. Each one completes all writes that were waiting for a sync.
     pub syncs: u64,
-    /// Syncs of its round that each SENDACK came after, summed up.
+    /// The number of syncs between the start of a round and a SENDACK, summed over all SENDACKs.
     pub syncs_before_acks: u64,
-    /// Batches handed to the storage thread, and their bytes.
+    /// Write batches submitted to storage.
     pub batches: u64,
+    /// The total size of the write batches, in bytes.
     pub batch_bytes: u64,
-    /// Loads started.
+    /// Storage reads that the shard started.
     pub loads: u64,
-    /// Chunks handed in and vectored writes done: one read and one write of a socket each.
+    /// Socket reads: chunks of client bytes delivered to the shard.
     pub reads: u64,
+    /// Socket writes. A vectored write of several frames counts as one.
     pub writes: u64,
-    /// Bytes of those writes.
+    /// Bytes written to sockets.
     pub written_bytes: u64,
 }
 
 impl ShardStats {
-    /// A count per accepted message.
+    /// Returns `count` divided by the number of acknowledged messages (at least 1).
     #[must_use]
     pub fn per_message(&self, count: u64) -> f64 {
         count as f64 / self.acked.max(1) as f64
     }
 }
 
-/// A shard and its surroundings.
+/// One shard together with its in-memory store, simulated clock and clients.
 pub struct World {
     shard: Shard,
     disk: MemoryStore,
-    /// Memory of `disk`.
+    /// Heap bytes held by `disk`.
     disk_memory: i64,
     now: Now,
     clients: Vec<Session>,
+    /// Writes that the next sync completes.
     awaiting_sync: Vec<OpId>,
     completions: VecDeque<(OpId, Completion)>,
     next_msg_no: u64,
-    /// Syncs since the round began.
+    /// Syncs since the start of the current round.
     round_syncs: u64,
     stats: ShardStats,
     counting_instructions: bool,
+    /// If `Some`, write batches are collected here instead of being written to `disk`.
     captured_batches: Option<Vec<WriteBatch>>,
 }
 
-/// What the shard does, by a name that valgrind is told: it counts from entry to return.
+/// Runs `work` in a named stack frame. `instructions.rs` makes valgrind count only inside this function.
 #[inline(never)]
 fn run_in_shard<T>(shard: &mut Shard, work: impl FnOnce(&mut Shard) -> T) -> T {
     work(shard)
 }
 
 impl World {
-    /// A shard that just became ready on an empty store.
+    /// Creates a shard with an empty store and runs it until it is ready.
     ///
     /// # Panics
-    /// It does not become ready.
+    /// Panics if the shard does not become ready.
     #[must_use]
     pub fn new() -> World {
         let now = Now { mono: Instant(0), wall: WallTime(1_700_000_000_000) };
         let boot = BootInfo { store: StoreId(7), incarnation: Incarnation(1) };
         let seed = Seed { keys: [1; 32], jitter: [2; 32] };
-        let shard = Shard::new(ShardConfig::default(), boot, seed, now).expect("the default configuration is possible");
-        // Small, so that the gates also count what it costs to write over old steps.
+        let shard = Shard::new(ShardConfig::default(), boot, seed, now).expect("the default config is valid");
+        // Use a small timeline, so that the measurements include the cost of overwriting old steps.
         let shard = shard.with_timeline(2 * wukong_core::limits::TIMELINE_BLOCK_BYTES);
         let mut world = World {
             shard,
@@ -103,39 +111,41 @@ impl World {
             captured_batches: None,
         };
         world.run_until_idle();
-        assert!(world.shard.view().is_ready(), "the shard does not become ready");
+        assert!(world.shard.view().is_ready(), "the shard did not become ready");
         world
     }
 
-    /// The counts since the last call.
+    /// Returns the counts since the previous call, and resets them.
     pub fn take_stats(&mut self) -> ShardStats {
         std::mem::take(&mut self.stats)
     }
 
-    /// What the shard does from now on is visible to `instructions.rs`.
+    /// Starts counting the shard's instructions for `instructions.rs`. Allocations and time are no longer recorded.
     pub const fn count_instructions(&mut self) {
         self.counting_instructions = true;
     }
 
-    /// The batches since the last call. From the first call on they are not written to the store in memory: nothing of them may
-    /// be read again.
+    /// Returns the write batches captured since the previous call.
+    ///
+    /// The first call enables capturing. From then on, batches are not written to the in-memory store, so the shard
+    /// must not read their data back.
     pub fn take_batches(&mut self) -> Vec<WriteBatch> {
         self.captured_batches.replace(Vec::new()).unwrap_or_default()
     }
 
-    /// Keys and values in the store, in bytes.
+    /// Returns the total size of the keys and values in the store, in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         self.disk.bytes()
     }
 
-    /// Memory that the store in memory holds, in bytes: zero where allocations are not counted.
+    /// Returns the heap bytes held by the in-memory store, or 0 if the counting allocator is not installed.
     #[must_use]
     pub const fn store_memory(&self) -> i64 {
         self.disk_memory
     }
 
-    /// Time in which nobody sends anything.
+    /// Advances the clock by `duration` without client traffic, and fires the timers that expire.
     pub fn idle_for(&mut self, duration: Duration) {
         let end = self.now.mono.0 + duration.as_nanos() as u64;
         while let Some((at, _)) = self.shard.poll_timeout().filter(|(at, _)| at.0 <= end) {
@@ -147,27 +157,28 @@ impl World {
         self.now.mono.0 = end;
     }
 
-    /// Connects a user; returns the number of the connection.
+    /// Connects a client, logs it in as `uid`, and returns the index of the connection.
     ///
     /// # Panics
-    /// The shard refuses.
+    /// Panics if the shard rejects the login.
     pub fn connect(&mut self, uid: &str) -> usize {
         let conn = self.clients.len();
         let mut secret = [0x55; 32];
         secret[..8].copy_from_slice(&(conn as u64).to_le_bytes());
         let login = Login { device_id: format!("{uid}-1"), version: 5, ..Login::new(uid) };
         let mut out = BytesMut::new();
-        self.clients.push(Session::start(&login, secret, 1_700_000_000_000, &mut out).expect("a short login"));
+        self.clients
+            .push(Session::start(&login, secret, 1_700_000_000_000, &mut out).expect("CONNECT should fit in a frame"));
         let peer = ([127, 0, 0, 1], 1).into();
         self.handle_input(Input::ConnOpened { conn: ConnId(conn as u64), transport: Transport::Tcp, peer });
         self.receive_bytes(conn, out.freeze());
         self.run_until_idle();
-        assert!(self.clients[conn].is_open(), "{uid} did not get in");
+        assert!(self.clients[conn].is_open(), "login failed for {uid}");
         conn
     }
 
-    /// A wake-up in which each of `senders` sends one message to the user named beside it, then everything that
-    /// follows from it, RECVACKs included.
+    /// Advances the clock by 1 ms and sends one message for each (connection, recipient uid) in `senders`, all in one
+    /// turn. Then runs the shard until it is idle, which includes handling the RECVACKs.
     pub fn run_round(&mut self, senders: &[(usize, Text)], payload: &[u8]) {
         self.round_syncs = 0;
         self.now.mono.0 += MS;
@@ -184,15 +195,15 @@ impl World {
                 payload,
             };
             let mut out = BytesMut::new();
-            self.clients[*conn].send(&message, &mut out).expect("a short message");
+            self.clients[*conn].send(&message, &mut out).expect("SEND should fit in a frame");
             self.receive_bytes(*conn, out.freeze());
         }
         self.run_until_idle();
     }
 
-    fn receive_bytes(&mut self, conn: usize, receive_bytes: Bytes) {
+    fn receive_bytes(&mut self, conn: usize, bytes: Bytes) {
         self.stats.reads += 1;
-        self.handle_input(Input::ConnReceived { conn: ConnId(conn as u64), bytes: receive_bytes });
+        self.handle_input(Input::ConnReceived { conn: ConnId(conn as u64), bytes });
     }
 
     fn handle_input(&mut self, input: Input) {
@@ -204,6 +215,7 @@ impl World {
         self.with_shard(Shard::poll_output)
     }
 
+    /// Runs `work` on the shard and measures it: either its instructions, or its allocations and time.
     fn with_shard<T>(&mut self, work: impl FnOnce(&mut Shard) -> T) -> T {
         if self.counting_instructions {
             return run_in_shard(&mut self.shard, work);
@@ -215,7 +227,7 @@ impl World {
         result
     }
 
-    /// Until nothing happens any more.
+    /// Executes outputs, completes storage operations and fires expired timers until the shard has no more work.
     fn run_until_idle(&mut self) {
         loop {
             let mut replies = Vec::new();
@@ -226,7 +238,7 @@ impl World {
                 self.receive_bytes(conn, bytes);
             }
             if self.completions.is_empty() && !self.awaiting_sync.is_empty() {
-                // Everything gathered while the last sync ran is in the next one.
+                // Group commit: one sync completes all writes that are waiting.
                 self.stats.syncs += 1;
                 self.round_syncs += 1;
                 let synced = self.awaiting_sync.drain(..).map(|op| (op, Completion::Persisted(Ok(()))));
@@ -245,7 +257,7 @@ impl World {
         }
     }
 
-    /// Whether handing in replies caused anything; executes the first of it.
+    /// Executes the shard's next output and delivers the resulting client replies. Returns `false` if there is none.
     fn execute_next_output(&mut self, replies: &mut Vec<(usize, Bytes)>) -> bool {
         let Some(output) = self.poll() else {
             return false;
@@ -277,7 +289,7 @@ impl World {
                 }
                 match class {
                     PersistClass::Sync => self.awaiting_sync.push(op),
-                    // Completes with a later sync; nothing waits for it here.
+                    // A lazy write needs no sync of its own, so complete it immediately.
                     PersistClass::Lazy => self.completions.push_back((op, Completion::Persisted(Ok(())))),
                 }
             }
@@ -287,7 +299,7 @@ impl World {
                 self.completions.push_back((op, Completion::Loaded(result)));
             }
             Output::Close { conn, reason } => panic!("connection {conn} was closed: {reason:?}"),
-            Output::ShardMsg { .. } => panic!("one shard sends no mail"),
+            Output::ShardMsg { .. } => panic!("unexpected shard message: there is only one shard"),
             Output::ApiResponse { .. }
             | Output::PeerFrame { .. }
             | Output::PeerReset { .. }
@@ -296,25 +308,25 @@ impl World {
         }
     }
 
-    /// A client reads a frame, and answers a RECV.
+    /// Delivers a frame to a client. If it is a RECV, appends the client's RECVACK to `replies`.
     fn client_receive(&mut self, conn: usize, frame: Bytes, replies: &mut Vec<(usize, Bytes)>) {
         let session = &mut self.clients[conn];
         session.feed(frame);
-        while let Some(event) = session.poll().expect("the shard speaks the protocol") {
+        while let Some(event) = session.poll().expect("the shard should send valid frames") {
             match event {
                 Event::SendAck(ack) => {
-                    assert_eq!(ack.reason, ReasonCode::SUCCESS, "a SEND was refused");
+                    assert_eq!(ack.reason, ReasonCode::SUCCESS, "the shard rejected a SEND");
                     self.stats.acked += 1;
                     self.stats.syncs_before_acks += self.round_syncs;
                 }
                 Event::Recv(recv) => {
                     self.stats.delivered += 1;
                     let mut out = BytesMut::new();
-                    session.recv_ack(&recv, &mut out).expect("a seq that was received");
+                    session.recv_ack(&recv, &mut out).expect("a received seq should fit in a RECVACK");
                     replies.push((conn, out.freeze()));
                 }
                 Event::Open { .. } => {}
-                other => panic!("unexpected: {other:?}"),
+                other => panic!("unexpected client event: {other:?}"),
             }
         }
     }
@@ -326,7 +338,9 @@ impl Default for World {
     }
 }
 
-/// `count` pairs of connected users; each sender with the user it writes to. Every channel has one message.
+/// Connects `count` pairs of users and sends one message per pair to create its channel.
+///
+/// Returns the sender's connection index and the recipient's uid for each pair.
 #[must_use]
 pub fn connect_pairs(world: &mut World, count: usize) -> Vec<(usize, Text)> {
     let pairs: Vec<(usize, Text)> = (0..count)

@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
-# easyjssdk 2.0.5 (npm) and wukong-easy-sdk 0.1.0 (PyPI), both "easy" clients of WuKongIM over JSON-RPC.
+# easyjssdk 2.0.5 (npm) and wukong-easy-sdk 0.1.0 (PyPI), the JSON-RPC "Easy" SDKs of WuKongIM: the ping response.
 #
-# Guess: what one accepts as the answer to a ping, the other does too; the newer one is said to follow the older.
-# What happens: {"jsonrpc":"2.0","id":"..."} with neither result nor error, as WuKongIM 2 answers, is fine in JavaScript. The
-# Python client takes it for a broken protocol, closes, and does not connect again. As it first pings after 25 seconds, a short
-# test never sees it.
-# For whoever builds a server: put a result into every answer, be it null; both clients take that.
-# Seen on 2026-12-18.
+# Expected: both SDKs accept the same ping response, because the newer SDK is described as following the older one.
+# Actual: WuKongIM 2 responds with {"jsonrpc":"2.0","id":"..."}, without a result or an error. The JavaScript SDK
+# accepts this. The Python SDK treats it as a protocol error, closes the connection and does not reconnect. It sends its
+# first ping after 25 seconds, so short tests miss the problem.
+# Advice: a server should include a result in every response, even if it is null. Both SDKs accept that.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 timeout 50 npm install --prefix . --silent --no-audit --no-fund --ignore-scripts easyjssdk@2.0.5 ws@8.18.0 || exit 2
 PIP_ROOT_USER_ACTION=ignore timeout 50 \
-    python3 -m pip install -q --disable-pip-version-check --no-warn-conflicts --target lib wukong-easy-sdk==0.1.0 websockets==15.0.1 || exit 2
+    python3 -m pip install -q --disable-pip-version-check --no-warn-conflicts --target lib \
+    wukong-easy-sdk==0.1.0 websockets==15.0.1 || exit 2
 
 cat > clients.cjs <<'JS'
-// A server whose answer to ping is `pong` and the request's id; first the JavaScript client, then the Python one.
+// The server responds to a ping with the request id and the fields of `pong`. Runs the JavaScript client, then Python.
 const { spawn } = require("node:child_process");
 const { WebSocketServer, WebSocket } = require("ws");
 globalThis.WebSocket = WebSocket;
@@ -26,17 +27,19 @@ const server = new WebSocketServer({ port: 0, host: "127.0.0.1" }, async () => {
   server.on("connection", (socket) =>
     socket.on("message", (text) => {
       const { id, method } = JSON.parse(text);
-      socket.send(JSON.stringify({ jsonrpc: "2.0", id, ...(method === "ping" ? pong : { result: { reasonCode: 1 } }) }));
+      const fields = method === "ping" ? pong : { result: { reasonCode: 1 } };
+      socket.send(JSON.stringify({ jsonrpc: "2.0", id, ...fields }));
     }),
   );
   const url = `ws://127.0.0.1:${server.address().port}`;
   for (pong of [{}, { result: null }]) {
     const client = WKIM.init(url, { uid: "ann", token: "t" });
     await client.connect();
-    const answer = client.sendRequest("ping", {}, 2000); // What its timer calls every 25 seconds.
-    console.log(JSON.stringify(pong), "JavaScript:", await answer.then(() => "fine", (error) => error.message));
+    const response = client.sendRequest("ping", {}, 2000); // The SDK's timer makes this call every 25 seconds.
+    console.log(JSON.stringify(pong), "JavaScript:", await response.then(() => "ok", (error) => error.message));
     client.destroy();
-    await new Promise((done) => spawn("python3", ["client.py", url, JSON.stringify(pong)], { stdio: "inherit" }).on("exit", done));
+    const args = ["client.py", url, JSON.stringify(pong)];
+    await new Promise((done) => spawn("python3", args, { stdio: "inherit" }).on("exit", done));
   }
   process.exit();
 });
@@ -50,19 +53,19 @@ async def main(url, pong):
     await client.connect()
     try:
         await client.ping()
-        print(pong, "Python: fine")
+        print(pong, "Python: ok")
     except WKIMError as error:
-        await asyncio.sleep(2)  # It would try again after one second.
-        print(pong, f"Python: {error}; connected again: {client.is_connected}")
+        await asyncio.sleep(2)  # A reconnect would start after one second.
+        print(pong, f"Python: {error}; reconnected: {client.is_connected}")
     await client.destroy()
 
 asyncio.run(main(*sys.argv[1:]))
 PY
 
-expected='{} JavaScript: fine
-{} Python: Response must contain result or error; connected again: False
-{"result":null} JavaScript: fine
-{"result":null} Python: fine'
-seen=$(PYTHONPATH=lib timeout 20 node clients.cjs 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+expected='{} JavaScript: ok
+{} Python: Response must contain result or error; reconnected: False
+{"result":null} JavaScript: ok
+{"result":null} Python: ok'
+actual=$(PYTHONPATH=lib timeout 20 node clients.cjs 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

@@ -1,23 +1,24 @@
 #!/usr/bin/env bash
-# easyjssdk 2.0.5 (npm) and wukong-easy-sdk 0.1.0 (PyPI), receiving a message whose payload is plain text, not JSON.
+# easyjssdk 2.0.5 (npm) and wukong-easy-sdk 0.1.0 (PyPI): receiving a message whose payload is plain text, not JSON.
 #
-# Guess: the listener gets the text, or at worst its bytes.
-# What happens: both hand over the Base64 text of the wire: "hello" arrives as aGVsbG8=. The Python client also tries whether
-# the Base64 text itself is JSON, before decoding it. So the message that says only "feather" in Chinese arrives as the number
-# 5769, and some eighty other Chinese characters as other numbers.
-# For whoever builds a back end: let it send JSON objects only, also where the API takes any bytes; and a listener must look at
-# the type of what it gets.
-# Seen on 2026-12-18.
+# Expected: the listener receives the text, or its bytes.
+# Actual: both SDKs deliver the Base64 text from the wire, so "hello" arrives as aGVsbG8=. The Python SDK also tries to
+# parse the Base64 text as JSON before decoding it. As a result, a message that consists of the Chinese character U+7FBD
+# arrives as the number 5769, and about 80 other Chinese characters arrive as other numbers.
+# Advice: a backend should send only JSON objects, although the API accepts any bytes. A listener must check the type of
+# the payload.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 timeout 50 npm install --prefix . --silent --no-audit --no-fund --ignore-scripts easyjssdk@2.0.5 ws@8.18.0 || exit 2
 PIP_ROOT_USER_ACTION=ignore timeout 50 \
-    python3 -m pip install -q --disable-pip-version-check --no-warn-conflicts --target lib wukong-easy-sdk==0.1.0 websockets==15.0.1 || exit 2
+    python3 -m pip install -q --disable-pip-version-check --no-warn-conflicts --target lib \
+    wukong-easy-sdk==0.1.0 websockets==15.0.1 || exit 2
 
 cat > clients.cjs <<'JS'
-// A server that answers CONNECT with two messages; first the JavaScript client, then the Python one.
+// The server sends two messages after CONNECT. Runs the JavaScript client, then the Python client.
 const { spawn } = require("node:child_process");
 const { WebSocketServer, WebSocket } = require("ws");
 globalThis.WebSocket = WebSocket;
@@ -65,6 +66,6 @@ expected='JavaScript: string aGVsbG8=
 JavaScript: string 5769
 Python: str aGVsbG8=
 Python: int 5769'
-seen=$(PYTHONPATH=lib timeout 20 node clients.cjs 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(PYTHONPATH=lib timeout 20 node clients.cjs 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# golang.org/x/net/websocket v0.65.0 (Go), as the receiver of a message that comes in two frames.
+# golang.org/x/net/websocket v0.65.0 (Go): receiving a message that is fragmented into two frames.
 #
-# Guess: websocket.Message.Receive returns one message, however the sender cut it into frames.
-# What happens: it returns one frame. A JSON text sent in two frames arrives as two "messages", neither of which is JSON, and
-# nothing tells them from whole ones.
-# For whoever builds a server: bots written with this package see garbage as soon as the server, or a proxy on the way,
-# fragments. Send every message as a single frame, also the large ones.
-# Seen on 2026-12-18.
+# Expected: websocket.Message.Receive returns one complete message, however it was fragmented.
+# Actual: it returns one frame. A JSON text in two frames arrives as two messages, neither of which is valid JSON, and
+# the caller cannot distinguish them from complete messages.
+# Advice: a server should send every message as a single frame, even a large one. Clients that use this package receive
+# invalid data if the server or a proxy fragments messages.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -29,10 +29,10 @@ import (
 )
 
 func main() {
-	here, there := net.Pipe()
-	go serve(there)
+	clientConn, serverConn := net.Pipe()
+	go serve(serverConn)
 	config, _ := websocket.NewConfig("ws://example.com/", "http://example.com/")
-	client, err := websocket.NewClient(config, here)
+	client, err := websocket.NewClient(config, clientConn)
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -68,6 +68,6 @@ timeout 50 go build -o receive . || exit 2
 expected='{"from":"ann",
 "text":"hello"}
 {"from":"bob"}'
-seen=$(timeout 10 ./receive 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(timeout 10 ./receive 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

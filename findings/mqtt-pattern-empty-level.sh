@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# mqtt-pattern 2.1.1 (npm), choosing handlers by topic; compared with paho-mqtt 2.1.0 (PyPI).
+# mqtt-pattern 2.1.1 (npm), compared with paho-mqtt 2.1.0 (PyPI): selecting handlers by topic.
 #
-# Guess: it says yes to the topics that a broker delivers for the same filter.
-# What happens: "+" does not match a level that is empty, though in MQTT it does: "/chat" has two levels, the first one empty.
-# Many devices begin their topics with "/", so the broker delivers and the handler is never called.
-# For whoever bridges MQTT and chat: let the broker's answer count (the filter that the message came for), or test the matcher
-# with a topic that begins or ends with "/".
-# Seen on 2026-12-18.
+# Expected: mqtt-pattern matches the same topics that a broker delivers for the filter.
+# Actual: "+" does not match an empty level, although it does in MQTT ("/chat" has two levels, and the first is empty).
+# Many devices use topics that start with "/". The broker delivers their messages, but the handler is never called.
+# Advice: in a bridge between MQTT and chat, dispatch on the subscription that the broker matched, or test the matcher
+# with topics that start or end with "/".
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -33,6 +33,6 @@ mqtt-pattern room/+ room/ false
 paho-mqtt    +/chat room/chat true
 paho-mqtt    +/chat /chat true
 paho-mqtt    room/+ room/ true'
-seen=$(timeout 10 node match.cjs 2>&1; PYTHONPATH=lib timeout 10 python3 match.py 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(timeout 10 node match.cjs 2>&1; PYTHONPATH=lib timeout 10 python3 match.py 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

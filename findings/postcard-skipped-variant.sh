@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# postcard 1.2.0 with serde 1.0.229 (Rust), keeping a group's events in a file.
+# postcard 1.2.0 with serde 1.0.229 (Rust): storing the events of a group in a file.
 #
-# Guess: an event that is marked `#[serde(skip)]` because it never leaves the process changes nothing for the others.
-# What happens: "left" is written, and read back as "banned". postcard writes the number of a variant, not its name. When it writes,
-# serde counts the skipped variant; when it reads, it does not, so everything behind it moves up by one.
-# For whoever keeps or sends events in a format without names: skipped variants go last, and a test reads back every kind of
-# event, not just the first.
-# Seen on 2026-12-21.
+# Expected: marking one enum variant with `#[serde(skip)]` does not affect the other variants.
+# Actual: `Left` is written and is read back as `Banned`. postcard encodes the index of a variant, not its name. serde
+# counts the skipped variant when serializing but not when deserializing, so all later variants are off by one.
+# Advice: with a format that encodes variants by index, put skipped variants last, and test a round trip of every
+# variant.
+# Observed on 2026-12-21.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Serialize, Deserialize)]
 enum Event {
     Joined { user: u32 },
-    /// Shown on the screen, never kept.
+    /// Displayed but never stored.
     #[serde(skip)]
     #[allow(dead_code)]
     Typing,
@@ -40,17 +40,17 @@ enum Event {
 
 fn main() {
     for event in [Event::Joined { user: 7 }, Event::Left { user: 7 }] {
-        let kept = postcard::to_allocvec(&event).unwrap();
-        let read: Event = postcard::from_bytes(&kept).unwrap();
+        let bytes = postcard::to_allocvec(&event).unwrap();
+        let read: Event = postcard::from_bytes(&bytes).unwrap();
         println!("{event:?} -> {read:?}");
     }
 }
 RUST
 
 timeout 50 cargo fetch -q || exit 2
-seen=$(cargo run -q)
-echo "$seen"
-diff <(echo "$seen") - <<'SEEN' || exit 1
+actual=$(cargo run -q)
+echo "$actual"
+diff <(echo "$actual") - <<'EXPECTED' || exit 1
 Joined { user: 7 } -> Joined { user: 7 }
 Left { user: 7 } -> Banned { user: 7 }
-SEEN
+EXPECTED

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# proxy-protocol-js 4.0.6 (npm), reading the PROXY protocol version 2 header that a load balancer puts before a connection.
+# proxy-protocol-js 4.0.6 (npm): parsing the PROXY protocol version 2 header that a load balancer sends.
 #
-# Guess: `data` is what the client sent.
-# What happens: that is so while the header holds the addresses only. With additional fields (TLVs) behind the addresses, as
-# many balancers write them for TLS or for the id of a private endpoint, `data` begins with the bytes of these fields.
-# For whoever builds a server: the first frame of every client is broken, but only behind some balancers. Cut the header off by
-# the length that stands in its bytes 14 and 15 (the 16 fixed bytes come on top), not by what the addresses need.
-# Seen on 2026-12-18.
+# Expected: `data` contains the bytes that the client sent.
+# Actual: this is true only if the header contains just the addresses. Many load balancers append TLV fields, for
+# example for TLS or a private endpoint id, and then `data` starts with those fields. Behind such a load balancer, the
+# first frame of every client is invalid.
+# Advice: skip the 16 fixed bytes plus the length in bytes 14 and 15, instead of the size of the addresses.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -16,8 +16,9 @@ timeout 50 npm install --prefix . --silent --no-audit --no-fund --ignore-scripts
 cat > header.cjs <<'JS'
 const { V2ProxyProtocol } = require("proxy-protocol-js");
 const signature = Buffer.from("\r\n\r\n\0\r\nQUIT\n");
-const addresses = Buffer.from([203, 0, 113, 7, 192, 0, 2, 1, 0xd4, 0x31, 0x14, 0x50]); // 203.0.113.7:54321 to 192.0.2.1:5200
-const alpn = Buffer.from([0x01, 0, 2, ...Buffer.from("h2")]); // Type 1: the protocol that TLS agreed on.
+// From 203.0.113.7:54321 to 192.0.2.1:5200.
+const addresses = Buffer.from([203, 0, 113, 7, 192, 0, 2, 1, 0xd4, 0x31, 0x14, 0x50]);
+const alpn = Buffer.from([0x01, 0, 2, ...Buffer.from("h2")]); // TLV type 1: the protocol negotiated by ALPN.
 for (const [name, fields] of [["addresses only", []], ["with one TLV", [alpn]]]) {
   const rest = Buffer.concat([addresses, ...fields]);
   const proxyTcp4 = Buffer.from([0x21, 0x11, 0, rest.length]);
@@ -28,6 +29,6 @@ JS
 
 expected='addresses only: "hello"
 with one TLV: "\u0001\u0000\u0002h2hello"'
-seen=$(timeout 10 node header.cjs 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(timeout 10 node header.cjs 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

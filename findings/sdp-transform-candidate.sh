@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# sdp-transform 3.0.0 (npm), on the session description of a call that a chat server passes on.
+# sdp-transform 3.0.0 (npm): relaying the session description of a call through a chat server.
 #
-# Guess: write(parse(text)) keeps what it does not know, or at least what browsers send every day.
-# What happens: in an ICE candidate everything from "ufrag" on is gone: the ufrag itself, and the network's id and cost behind
-# it. The same two are kept when no ufrag stands before them.
-# For whoever relays calls: the ufrag tells to which attempt a candidate belongs; without it, late ones of the former attempt
-# cannot be told apart after an ICE restart. Pass candidates on as text, and parse only to read.
-# Seen on 2026-12-18.
+# Expected: write(parse(text)) preserves unknown attributes, or at least those that browsers commonly send.
+# Actual: an ICE candidate loses "ufrag" and the following network-id and network-cost. Without a ufrag, those two are
+# preserved. The ufrag identifies the ICE attempt, so after an ICE restart, late candidates of the previous attempt can
+# no longer be recognized.
+# Advice: forward candidates as the original text, and parse them only to read them.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -25,6 +25,6 @@ JS
 
 expected='"network-id 1 network-cost 10" becomes "network-id 1 network-cost 10"
 "ufrag W+vA network-id 1 network-cost 10" becomes ""'
-seen=$(timeout 10 node call.cjs 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(timeout 10 node call.cjs 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

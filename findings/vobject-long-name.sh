@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# vobject 0.9.12 (PyPI), importing contacts that an Android phone exported (vCard 2.1, quoted-printable).
+# vobject 0.9.12 (PyPI): importing contacts exported by an Android phone (vCard 2.1, quoted-printable).
 #
-# Guess: it reads them all, or none.
-# What happens: it reads names in Chinese, Greek or Cyrillic as long as they are short. A line over 76 characters is continued
-# on the next one, after "=", as the format demands; nine Chinese characters do it. Then the file is refused with an error that
-# speaks of the second half of the line, or of UTF-8.
-# For whoever imports address books: pass allowQP=True, which is off by default and also reads the short ones. Test with a
-# company's name, not with a person's.
-# Seen on 2026-12-18.
+# Expected: the library reads either all such contacts or none.
+# Actual: it reads Chinese, Greek or Cyrillic names only if they are short. The format continues a line of more than 76
+# characters on the next line, after "=", and nine Chinese characters are enough for that. The library then rejects the
+# file with an error about the continuation line or about UTF-8.
+# Advice: pass allowQP=True, which is off by default and also reads short names. Test with a long name, such as a
+# company name.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -23,7 +23,10 @@ import vobject
 
 def card(name):
     encoded = quopri.encodestring(name.encode()).decode().replace("\n", "\r\n")
-    return f"BEGIN:VCARD\r\nVERSION:2.1\r\nFN;CHARSET=UTF-8;ENCODING=QUOTED-PRINTABLE:{encoded}\r\nTEL;CELL:5550100\r\nEND:VCARD\r\n"
+    return (
+        f"BEGIN:VCARD\r\nVERSION:2.1\r\nFN;CHARSET=UTF-8;ENCODING=QUOTED-PRINTABLE:{encoded}\r\n"
+        "TEL;CELL:5550100\r\nEND:VCARD\r\n"
+    )
 
 
 for length in 3, 12:
@@ -31,15 +34,15 @@ for length in 3, 12:
         name = "\u5f20" * length
         try:
             same = vobject.readOne(card(name), **options).fn.value == name
-            print(f"{length} characters {options}: read {'right' if same else 'wrong'}")
-        except (vobject.base.ParseError, UnicodeDecodeError):  # The second when the line ends inside a character.
-            print(f"{length} characters {options}: refused")
+            print(f"{length} characters {options}: read {'correctly' if same else 'incorrectly'}")
+        except (vobject.base.ParseError, UnicodeDecodeError):  # The latter if the line break splits a character.
+            print(f"{length} characters {options}: rejected")
 PY
 
-expected="3 characters {}: read right
-3 characters {'allowQP': True}: read right
-12 characters {}: refused
-12 characters {'allowQP': True}: read right"
-seen=$(PYTHONPATH=lib timeout 10 python3 contacts.py 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+expected="3 characters {}: read correctly
+3 characters {'allowQP': True}: read correctly
+12 characters {}: rejected
+12 characters {'allowQP': True}: read correctly"
+actual=$(PYTHONPATH=lib timeout 10 python3 contacts.py 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

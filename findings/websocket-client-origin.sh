@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# websocket-client 1.9.2 (PyPI), connecting from a script.
+# websocket-client 1.9.2 (PyPI): connecting from a script.
 #
-# Guess: only browsers send an Origin header, so a server that lets in certain web pages alone does not concern scripts.
-# What happens: the library makes up an Origin from the address it connects to, with http for ws. To the server the script looks
+# Expected: only browsers send an Origin header, so a server's origin allowlist does not affect scripts.
+# Actual: the library derives an Origin from the target URL, with http in place of ws. To the server, the script looks
 # like a web page at the server's own address and port.
-# For whoever builds a server: a list of allowed origins also shuts out bots and monitoring that use this library, unless the
-# server's own address is on it, with the port. Say so where the list is explained.
-# Seen on 2026-12-18.
+# Advice: an origin allowlist also rejects bots and monitoring tools that use this library, unless it includes the
+# server's own address and port. Mention this in the documentation of the allowlist.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 PIP_ROOT_USER_ACTION=ignore timeout 50 \
-    python3 -m pip install -q --disable-pip-version-check --no-warn-conflicts --target lib websocket-client==1.9.2 || exit 2
+    python3 -m pip install -q --disable-pip-version-check --no-warn-conflicts --target lib \
+    websocket-client==1.9.2 || exit 2
 
 cat > origin.py <<'PY'
 import threading
@@ -40,6 +41,6 @@ except websocket.WebSocketBadStatusException:
 PY
 
 expected='Origin: http://127.0.0.1:PORT'
-seen=$(PYTHONPATH=lib timeout 15 python3 origin.py 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(PYTHONPATH=lib timeout 15 python3 origin.py 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

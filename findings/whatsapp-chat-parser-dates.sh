@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# whatsapp-chat-parser 4.0.2 (npm), reading an exported chat.
+# whatsapp-chat-parser 4.0.2 (npm): parsing an exported chat.
 #
-# Guess: a line of the export means the same date every time it is read.
-# What happens: exports write dates as the phone does, and 03/04 may be March or April. The parser decides for the whole file at
-# once, from all the dates in it. The same two messages move by a month when a third is added to the file.
-# For whoever imports chats: a chat that is imported again a week later does not match what was stored, and everything is there
-# twice. Ask the user for the order and pass daysFirst, also when the automatic choice looks right.
-# Seen on 2026-12-18.
+# Expected: a given line of an export always parses to the same date.
+# Actual: exports use the phone's date format, so 03/04 can be in March or April. The parser infers the order from all
+# dates in the file, and adding a third message moves the first two by a month. If a chat is imported again later, its
+# messages may not match the stored ones and are duplicated.
+# Advice: ask the user for the date order and pass daysFirst, even if the inferred order looks correct.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -24,6 +24,6 @@ JS
 
 expected='two messages: Apr 03, Apr 03
 and a third:  Mar 04, Mar 04, Mar 14'
-seen=$(timeout 10 node dates.cjs 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(timeout 10 node dates.cjs 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

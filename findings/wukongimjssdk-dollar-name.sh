@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# wukongimjssdk 1.3.5 (npm), system messages such as "{0} invited {1}".
+# wukongimjssdk 1.3.5 (npm): system messages such as "{0} invited {1}".
 #
-# Guess: the names in `extra` are put into the text as they are.
-# What happens: a name goes in as a replacement pattern of String.replace, where $$, $& and $' mean something. "Ca$$h" becomes
-# "Ca$h", and "Money$'" takes the rest of the sentence into the name.
-# For whoever builds a back end: send the finished sentence, without placeholders. Doubling every $ would help here and show in
-# clients that put names in plainly.
-# Seen on 2026-12-18.
+# Expected: the names in `extra` are inserted into the text unchanged.
+# Actual: each name is passed to String.replace as a replacement pattern, in which $$, $& and $' are special. "Ca$$h"
+# becomes "Ca$h", and "Money$'" inserts the rest of the text into the name.
+# Advice: a backend should send the complete text without placeholders. Escaping $ as $$ works for this SDK, but clients
+# that insert names literally would show both characters.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -15,7 +15,7 @@ timeout 50 npm install --prefix . --silent --no-audit --no-fund --ignore-scripts
 
 cat > names.cjs <<'JS'
 const print = console.log;
-console.log = () => {}; // The SDK logs a lot.
+console.log = () => {}; // Suppress the SDK's log output.
 const { WKSDK } = require("wukongimjssdk");
 const show = (...names) => {
   const content = WKSDK.shared().getMessageContent(1002);
@@ -32,6 +32,6 @@ JS
 expected="Ann + Bob: Ann invited Bob today
 Ca\$\$h + Bob: Ca\$h invited Bob today
 Ann + Money\$': Ann invited Money today today"
-seen=$(timeout 10 node names.cjs 2>&1) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+actual=$(timeout 10 node names.cjs 2>&1) || true
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

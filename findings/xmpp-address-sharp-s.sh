@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# slixmpp 1.17.0 (PyPI) and @xmpp/jid 0.14.0 (npm), two XMPP libraries, on the address strauß@example.com.
+# slixmpp 1.17.0 (PyPI) and @xmpp/jid 0.14.0 (npm): normalizing the XMPP address strauß@example.com.
 #
-# Guess: it is the same address in both; each lowers capitals, and this one has none.
-# What happens: slixmpp prepares names by the older rules of XMPP and makes it strauss@example.com. @xmpp/jid leaves it as it
-# is, which agrees with the newer rules.
-# For whoever bridges to XMPP: one person has two addresses, depending on the library that wrote them down. Messages go to an
-# account that does not exist, or to somebody called Strauss. Compare addresses only after one and the same library has prepared
-# them.
-# Seen on 2026-12-18.
+# Expected: both libraries return the address unchanged, because it has no uppercase letters.
+# Actual: slixmpp applies the older XMPP rules and returns strauss@example.com. @xmpp/jid leaves the address unchanged,
+# which agrees with the newer rules. One user therefore has two addresses, and messages can go to an account that does
+# not exist or to another user named Strauss.
+# Advice: in an XMPP bridge, normalize all addresses with the same library before comparing them.
+# Observed on 2026-12-18.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -18,11 +17,12 @@ PIP_ROOT_USER_ACTION=ignore timeout 50 \
 
 expected='@xmpp/jid: ann@example.com strauß@example.com
 slixmpp:   ann@example.com strauss@example.com'
-seen=$(
+actual=$(
     timeout 10 node -e 'const { jid } = require("@xmpp/jid");
-        console.log("@xmpp/jid:", jid("Ann@Example.com").toString(), jid("strau\u00df@example.com").toString())' 2>&1
+        console.log("@xmpp/jid:", jid("Ann@Example.com").toString(),
+            jid("strau\u00df@example.com").toString())' 2>&1
     PYTHONPATH=lib timeout 10 python3 -c 'from slixmpp.jid import JID
 print("slixmpp:  ", JID("Ann@Example.com"), JID("strau\u00df@example.com"))' 2>&1
 ) || true
-printf '%s\n' "$seen"
-[ "$seen" = "$expected" ] || { printf '\nThis has changed. It was:\n%s\n' "$expected" >&2; exit 1; }
+printf '%s\n' "$actual"
+[ "$actual" = "$expected" ] || { printf '\nThe behavior has changed. Recorded output:\n%s\n' "$expected" >&2; exit 1; }

@@ -48,16 +48,16 @@ sancov="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing"
 
 # shellcheck disable=SC2086
-[ -z "$bins" ] || RUSTFLAGS=$sancov cargo build ${CI:+--locked} --manifest-path "$here/Cargo.toml" --features libfuzzer \
-    --profile fuzz --target "$host" $bins
+[ -z "$bins" ] || RUSTFLAGS=$sancov cargo build ${CI:+--locked} --manifest-path "$here/Cargo.toml" \
+    --features libfuzzer --profile fuzz --target "$host" $bins
 
 for target in $targets; do
-    found=$CARGO_TARGET_DIR/corpus/$target
+    corpus=$CARGO_TARGET_DIR/corpus/$target
     crashes=$CARGO_TARGET_DIR/crashes/$target
     log=$CARGO_TARGET_DIR/$target.log
     seeds=$here/corpus/$target
-    mkdir -p "$found" "$crashes"
-    set -- "$found"
+    mkdir -p "$corpus" "$crashes"
+    set -- "$corpus"
     [ ! -d "$seeds" ] || set -- "$@" "$seeds"
     [ ! -f "$here/corpus/$target.dict" ] || set -- "$@" "-dict=$here/corpus/$target.dict"
     status=0

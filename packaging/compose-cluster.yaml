@@ -1,12 +1,13 @@
-# Three nodes on one machine: docker compose -f compose-cluster.yaml up -d. docs/operations/cluster.md explains them.
-# They survive the death of a container. To survive that of a machine, run one of them on each of three.
+# A three-node cluster on one host. Start it with: docker compose -f compose-cluster.yaml up -d
+# The cluster tolerates the failure of one container. To tolerate the failure of a host, run each node on its own host.
+# See docs/operations/cluster.md.
 
 x-shared: &shared
   WK_CLUSTER_INITNODES: 1001@node1 1002@node2 1003@node3
   WK_CLUSTER_SECRET: ${CLUSTER_SECRET:?set CLUSTER_SECRET, for example to the output of openssl rand -hex 32}
   WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
   WK_TOKENAUTHON: "true"
-  WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address under which clients reach this machine}
+  WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address at which clients reach this host}
 
 x-node: &node
   image: wukongim:latest
@@ -20,7 +21,7 @@ x-node: &node
     retries: 3
   stop_grace_period: 30s
 
-# Port 11110, between the nodes, is not published: what they say to each other is not encrypted.
+# Port 11110 is not published, because it carries the unencrypted traffic between nodes.
 services:
   node1:
     <<: *node

@@ -1,24 +1,25 @@
-# One server in a container: docker compose up -d. `make image` makes the image; operating.md says how to load it.
-# Files that were published for the reference's image work with this one too: exchange the name of the image.
+# A standalone server in a container. Start it with: docker compose up -d
+# Build the image with `make image`, and load it as described in docs/operations/operating.md.
+# Compose files for the upstream WuKongIM image also work with this image: change only the image name.
 
 services:
   wukongim:
     image: wukongim:latest
     restart: always
     environment:
-      # What clients are told to connect to: the address or name of this machine, as they see it.
-      WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address under which clients reach this machine}
-      # Wants a token from every client; your back end registers them with POST /user/token.
+      # The IP address or host name at which clients reach this host. The server advertises it to clients.
+      WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address at which clients reach this host}
+      # Require a token from every client. Your backend registers tokens with POST /user/token.
       WK_TOKENAUTHON: "true"
-      # Wants this secret, in the header `token`, from your back end.
+      # The secret that your backend must send in the `token` header of HTTP API requests.
       WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
     volumes:
-      # Data, and wk.yaml if there is one.
+      # Holds the data and the optional configuration file wk.yaml.
       - ./wukongim:/root/wukongim
     ports:
-      - "5100:5100" # clients, TCP
-      - "5200:5200" # clients, WebSocket
-      - "127.0.0.1:5001:5001" # HTTP API: this machine only. Other services of this file call http://wukongim:5001
+      - "5100:5100" # TCP clients
+      - "5200:5200" # WebSocket clients
+      - "127.0.0.1:5001:5001" # HTTP API, for this host only. Other services in this file use http://wukongim:5001
     ulimits:
       nofile: 1048576
     healthcheck:

@@ -1,14 +1,15 @@
 #!/bin/sh
-# What the container image starts, under the name that it has in the reference's images (/home/app): compose files and charts that
-# were written for those name it, its options and its volume.
+# Entry point of the container image. It is installed as /home/app, as in the upstream WuKongIM images, because compose
+# files and charts for those images refer to this path, its options and its volume.
 #
-# As root it makes the volume the server's own and goes on as the user wukongim. Started as anybody else, it changes nothing.
+# If it runs as root, it makes the user wukongim the owner of the volume and starts the server as that user. If it runs
+# as any other user, it changes neither the ownership nor the user.
 set -eu
 
 volume=/root/wukongim
 
-# The image has defaults of its own. Like the server's they are weaker than any file, variable or option. When the configuration is
-# wrong, nothing is set here, and the server says why it does not start.
+# The image has its own defaults. Like the server's defaults, they are overridden by the configuration file, environment
+# variables and flags. If the configuration is invalid, no defaults are set here, and the server reports the error.
 settings=$(wukongim config "$@" 2>/dev/null) || settings=
 default() {
     if echo "$settings" | grep -Eq "^(# )?$1: .*# (default|not set)"; then export "$2=$3"; fi
@@ -18,7 +19,7 @@ default httpAddr WK_HTTPADDR 0.0.0.0:5001
 
 [ "$(id -u)" = 0 ] || exec wukongim run "$@"
 
-# A file that was mounted read-only stays whose it is.
+# Ignore errors, because the owner of a file that is mounted read-only cannot be changed.
 find "$volume" ! -user wukongim -exec chown -h wukongim:wukongim {} + 2>/dev/null || true
-# shellcheck disable=SC2016  # $@ is the inner shell's
+# shellcheck disable=SC2016  # The inner shell expands $@.
 exec su -p -s /bin/sh -c 'exec wukongim run "$@"' -- wukongim sh "$@"

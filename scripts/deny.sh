@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 say() { printf 'deny: %s\n' "$*"; }
 
 if ! command -v cargo-deny >/dev/null 2>&1; then
-    say "cargo-deny is not installed: licences, bans and sources are checked by tests/tidy; advisories are NOT checked"
+    say "cargo-deny is not installed: licenses, bans and sources are checked by tests/tidy; advisories are NOT checked"
     [ -z "${REQUIRE_ADVISORIES:-}" ] || exit 1
     exec cargo test -q --workspace --test tidy -- third_party
 fi

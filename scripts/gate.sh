@@ -14,7 +14,7 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$root/target}"
 say() { printf 'gate: %s\n' "$*"; }
 die() { printf 'gate: error: %s\n' "$*" >&2; exit 1; }
 
-# Always the same folder: cargo keeps artefacts per path, and a new path each time would pile them up.
+# Use a fixed directory: cargo stores artifacts per path, so a new path for each run would accumulate them.
 scratch="$CARGO_TARGET_DIR/gate"
 mkdir -p "$scratch"
 exec 9>"$scratch/.lock"
@@ -22,56 +22,58 @@ flock 9
 rm -rf "${scratch:?}"/*
 log="$scratch/log"
 
-# A copy of the gate whose paths lead back to the tree, and whose versions are ours.
+# Copies the gate crate to $scratch/$1, with absolute dependency paths and the workspace's Cargo.lock.
 copy_gate() {
-    local to="$scratch/$1"
-    mkdir -p "$to"
-    cp -r core/gate/src "$to/src"
+    local copy="$scratch/$1"
+    mkdir -p "$copy"
+    cp -r core/gate/src "$copy/src"
     sed -e "s#path = \"\.\./\.\./proto\"#path = \"$root/proto\"#" -e "s#path = \"\.\.\"#path = \"$root/core\"#" \
-        core/gate/Cargo.toml >"$to/Cargo.toml"
-    if ! grep -qF "path = \"$root/core\"" "$to/Cargo.toml" || ! grep -qF "path = \"$root/proto\"" "$to/Cargo.toml"; then
-        die "core/gate/Cargo.toml no longer names core and proto as this script expects; adapt copy_gate"
+        core/gate/Cargo.toml >"$copy/Cargo.toml"
+    if ! grep -qF "path = \"$root/core\"" "$copy/Cargo.toml" ||
+        ! grep -qF "path = \"$root/proto\"" "$copy/Cargo.toml"; then
+        die "core/gate/Cargo.toml does not have the expected paths of core and proto; update copy_gate in this script"
     fi
-    if [ -f Cargo.lock ]; then cp Cargo.lock "$to/Cargo.lock"; fi
+    if [ -f Cargo.lock ]; then cp Cargo.lock "$copy/Cargo.lock"; fi
 }
 
 build() { cargo check --manifest-path "$scratch/$1/Cargo.toml" >"$log" 2>&1 9>&-; }
 
-# Inserts a line below [dependencies].
+# Adds line $2 to the [dependencies] of copy $1.
 add_dependency() { sed -i "/^\[dependencies\]/a $2" "$scratch/$1/Cargo.toml"; }
 
-# $1 = copy, $2 = what was planted. It must fail, and for the right reason.
+# Checks that copy $1 fails to build because it links std. $2 describes the deliberate violation.
 must_fail() {
     if build "$1"; then
-        die "the gate is blind: it built although $2. Repair core/gate before trusting anything it says."
+        die "self-test failed: the gate builds although $2. Fix core/gate; it does not detect std."
     fi
     if ! grep -qE 'E0152|duplicate lang item' "$log"; then
         tail -n 40 "$log" >&2
-        die "with $2 the build failed, but not because of std (above). The planted case needs repair."
+        die "self-test failed: when $2, the build fails for a reason other than std (see above). Fix this test case."
     fi
-    say "bites: fails when $2"
+    say "self-test passed: the build fails when $2"
 }
 
 copy_gate clean
 if ! build clean; then
     tail -n 60 "$log" >&2
     if grep -qE 'E0152|duplicate lang item' "$log"; then
-        die "std has entered the graph of core or proto. The crate that brings it: cargo tree -p wukong-core -e normal,features.
-            Remedy: default-features = false on it in Cargo.toml, or a dependency that works without std."
+        die "core or proto depends on std. To find the cause, run: cargo tree -p wukong-core -e normal,features
+            Set default-features = false for that crate in Cargo.toml, or use a dependency that works without std."
     fi
-    die "core or proto does not build on its own (above)"
+    die "core or proto does not build on its own (see above)"
 fi
 say "core and proto build without std"
 [ "${1:-}" = --self-test ] || exit 0
 
-copy_gate planted-crate
+copy_gate with-std-crate
 mkdir -p "$scratch/uses-std/src"
-printf '[package]\nname = "uses-std"\nversion = "0.0.0"\nedition = "2024"\n[workspace]\n' >"$scratch/uses-std/Cargo.toml"
+printf '[package]\nname = "uses-std"\nversion = "0.0.0"\nedition = "2024"\n[workspace]\n' \
+    >"$scratch/uses-std/Cargo.toml"
 printf 'pub fn now() -> std::time::Instant { std::time::Instant::now() }\n' >"$scratch/uses-std/src/lib.rs"
-add_dependency planted-crate "uses-std = { path = \"$scratch/uses-std\" }"
-printf 'use uses_std as _;\n' >>"$scratch/planted-crate/src/lib.rs"
-must_fail planted-crate "a dependency uses std"
+add_dependency with-std-crate "uses-std = { path = \"$scratch/uses-std\" }"
+printf 'use uses_std as _;\n' >>"$scratch/with-std-crate/src/lib.rs"
+must_fail with-std-crate "a dependency uses std"
 
-copy_gate planted-feature
-add_dependency planted-feature 'bytes = { version = "1", default-features = false, features = ["std"] }'
-must_fail planted-feature "core's own dependency 'bytes' has its std feature on"
+copy_gate with-std-feature
+add_dependency with-std-feature 'bytes = { version = "1", default-features = false, features = ["std"] }'
+must_fail with-std-feature "core's own dependency 'bytes' has its std feature on"

@@ -115,7 +115,8 @@ class Writer:
 
     def __init__(self, deployment):
         self.call = deployment.call
-        self.expected = {"logins": [], "sends": [], "webhooks": {"msg.notify": [], "msg.offline": [], "msg.stream": []}}
+        webhooks = {"msg.notify": [], "msg.offline": [], "msg.stream": []}
+        self.expected = {"logins": [], "sends": [], "webhooks": webhooks}
 
     def set_token(self, uid, device_flag, device_level):
         body = {"uid": uid, "token": f"token-of-{uid}", "device_flag": device_flag, "device_level": device_level}

@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-all_parts=(slow external cluster seeds madsim determinism mutants fuzz chaos dependencies)
+all_parts=(slow external cluster seeds madsim determinism mutants fuzz chaos dependencies book)
 first_seed=${FIRST_SEED:-$(date +%s)}
 
 run() { make --no-print-directory "$@" </dev/null; }
@@ -28,6 +28,7 @@ part_mutants() { run mutants; }
 part_fuzz() { run fuzz SECONDS=120; }
 part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }
 part_dependencies() { run gate ARGS=--self-test && run deny; }
+part_book() { run book; }
 
 if [ "$*" = --list ]; then
     printf '%s\n' "${all_parts[@]}"

@@ -10,11 +10,12 @@
 #
 #     $WUKONG_CACHE/rocksdb-<librocksdb-sys version>-<features>-<compiler version>-<machine>/librocksdb.a
 #
-# Safe to interrupt (built in a folder aside, renamed at the end) and to start twice (a lock; the second one waits).
-# lz4 is not in here: its crate compiles it in a second, and it does so in every build.
+# The script is safe to interrupt: it builds in a staging directory and renames that at the end. It is also safe to run
+# concurrently: the second run waits for a lock. lz4 is not cached, because its crate compiles it in a second.
 #
-# RocksDB is 343 files that each read the same headers. So they are compiled in a few groups, each as one file: a quarter of the
-# time. Where that fails (an unknown compiler), cargo compiles them one by one.
+# RocksDB has 343 source files that include the same headers. The script combines them into a few translation units (a
+# unity build), which takes a quarter of the time. If that fails, for example with an unknown compiler, cargo compiles
+# the files separately.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -24,14 +25,14 @@ features="lz4"
 say() { printf 'rocksdb: %s\n' "$*" >&2; }
 die() { printf 'rocksdb: error: %s\n' "$*" >&2; exit 2; }
 
-# The version of a package in Cargo.lock, or nothing.
-locked() {
+# Prints the version of package $1 in Cargo.lock, or nothing if it is not listed.
+locked_version() {
     [ -f "$root/Cargo.lock" ] || return 0
     awk -v want="name = \"$1\"" '$0 == want { getline; gsub(/"/, "", $3); print $3; exit }' "$root/Cargo.lock"
 }
 
-sys_version=$(locked librocksdb-sys)
-crate_version=$(locked rocksdb)
+sys_version=$(locked_version librocksdb-sys)
+crate_version=$(locked_version rocksdb)
 [ -n "$sys_version" ] && [ -n "$crate_version" ] || die "Cargo.lock does not list rocksdb; restore it from git"
 
 compiler_id() {
@@ -46,8 +47,8 @@ compiler_id() {
 
 compiler=$(compiler_id)
 machine=$(uname -m)
-# RocksDB checks its write-ahead log with the processor's own CRC only when it is compiled for that: every x86-64 server
-# since 2010 has it, and `wukongim` says so where it is missing.
+# RocksDB uses the CPU's CRC instructions for WAL checksums only if they are enabled at compile time. Every x86-64
+# server since 2010 has them, and `wukongim` reports an error on a CPU that does not.
 flags=""
 if [ "$machine" = x86_64 ]; then
     machine=x86_64-sse4.2
@@ -57,10 +58,10 @@ name="rocksdb-${sys_version//+/_}-$features-$compiler-$machine"
 dir="$cache/$name"
 library="$dir/librocksdb.a"
 
-# Whatever lies in the folder was renamed into it whole; the size guards against a damaged disk or a hand that slipped.
+# The directory is installed by an atomic rename. The size check catches disk corruption and accidental changes.
 present() { [ -f "$library" ] && [ "$(stat -c %s "$library")" -gt 10000000 ]; }
 
-# $1 = a finished librocksdb.a, $2 = one line on where it comes from. Moves it into place in one step.
+# Installs the librocksdb.a at path $1 in the cache atomically. $2 is a one-line description of its origin.
 install_library() {
     local staging="$cache/.staging-$name"
     rm -rf "$staging"
@@ -82,38 +83,42 @@ INFO
 }
 
 lock() {
-    mkdir -p "$cache" || die "cannot create $cache; set WUKONG_CACHE to a folder that can be written"
+    mkdir -p "$cache" || die "cannot create $cache; set WUKONG_CACHE to a writable directory"
     command -v flock >/dev/null 2>&1 || die "flock is missing; install it: apt-get install util-linux"
     exec 9>"$cache/.rocksdb.lock"
     if ! flock -n 9; then
-        say "another build of it is running; waiting for that one"
+        say "waiting for another RocksDB build to finish"
         flock 9
     fi
 }
 
-# Where cargo keeps the sources of a crate of Cargo.lock; it fetches them first.
+# Prints the source directory of crate $1 from Cargo.lock. Cargo downloads the sources if needed.
 sources_of() {
     (cd "$root" && cargo metadata --format-version 1 --filter-platform host-tuple 2>>"$log") |
         grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"/]*/Cargo.toml\"" | head -n 1 | cut -d'"' -f4 | xargs -r dirname
 }
 
-# Nothing in RocksDB or in its C interface calls these; the crate leaves out the first, and the second is for another processor.
-unused='^(util/(build_version|crc32c_arm64)\.cc|tools/|test_util/transaction|utilities/(agg_merge|blob_db|cache_dump|cassandra'
-unused+='|env_mirror|fault_injection|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run))'
-# What writes and reads go through. All the rest runs when a store is opened, or never, and is compiled with less effort.
-often='^(cache/(cache|lru_cache|sharded_cache|cache_key|cache_helpers)|db/(builder|db_iter|dbformat|log_reader|log_writer|memtable'
-often+='|memtable_list|merge_helper|merge_operator|range_del_aggregator|range_tombstone_fragmenter|snapshot_impl|table_cache|version_set'
-often+='|write_batch|write_batch_base|write_thread|write_controller|compaction/(compaction_iterator|compaction_job|compaction_outputs'
-often+='|subcompaction_state)|db_impl/(db_impl|db_impl_write))|env/(fs_posix|io_posix)|file/(file_prefetch_buffer'
-often+='|random_access_file_reader|writable_file_writer)|memory/(arena|concurrent_arena|memory_allocator)|memtable/(alloc_tracker'
-often+='|skiplistrep|write_buffer_manager)|monitoring/(instrumented_mutex|iostats_context|perf_context|perf_level)|table/(block_fetcher'
-often+='|compaction_merging_iterator|format|get_context|iterator|merging_iterator|two_level_iterator)|table/block_based/(block[a-z_]*'
-often+='|binary_search_index_reader|filter_[a-z_]*|flush_block_policy|full_filter_block|index_builder|index_reader_common'
-often+='|parsed_full_filter_block|reader_common)|util/(cleanable|coding|comparator|compression|compression_context_cache|crc32c'
-often+='|dynamic_bloom|hash|murmurhash|random|slice|status|thread_local|xxhash))\.cc$'
+# Sources that neither RocksDB nor its C API needs. The crate also omits build_version.cc, and crc32c_arm64.cc is for
+# another CPU architecture.
+unused='^(util/(build_version|crc32c_arm64)\.cc|tools/|test_util/transaction|utilities/(agg_merge|blob_db|cache_dump'
+unused+='|cassandra|env_mirror|fault_injection|option_change|persistent_cache|secondary_index|simulator_cache'
+unused+='|sorted_run))'
+# Sources on the read and write paths. The others run only when a database is opened, or never, and are optimized less.
+hot='^(cache/(cache|lru_cache|sharded_cache|cache_key|cache_helpers)|db/(builder|db_iter|dbformat|log_reader'
+hot+='|log_writer|memtable|memtable_list|merge_helper|merge_operator|range_del_aggregator|range_tombstone_fragmenter'
+hot+='|snapshot_impl|table_cache|version_set|write_batch|write_batch_base|write_thread|write_controller'
+hot+='|compaction/(compaction_iterator|compaction_job|compaction_outputs|subcompaction_state)'
+hot+='|db_impl/(db_impl|db_impl_write))|env/(fs_posix|io_posix)|file/(file_prefetch_buffer|random_access_file_reader'
+hot+='|writable_file_writer)|memory/(arena|concurrent_arena|memory_allocator)|memtable/(alloc_tracker|skiplistrep'
+hot+='|write_buffer_manager)|monitoring/(instrumented_mutex|iostats_context|perf_context|perf_level)'
+hot+='|table/(block_fetcher|compaction_merging_iterator|format|get_context|iterator|merging_iterator'
+hot+='|two_level_iterator)|table/block_based/(block[a-z_]*|binary_search_index_reader|filter_[a-z_]*'
+hot+='|flush_block_policy|full_filter_block|index_builder|index_reader_common|parsed_full_filter_block|reader_common)'
+hot+='|util/(cleanable|coding|comparator|compression|compression_context_cache|crc32c|dynamic_bloom|hash|murmurhash'
+hot+='|random|slice|status|thread_local|xxhash))\.cc$'
 
-# $1 = a name, $2 = how many groups, stdin = sources. Writes $work/NAME_0.cc and so on, of about equal size; those that belong
-# together stay together. A file weighs its size and something for its headers.
+# group NAME COUNT: splits the source files listed on stdin into COUNT translation units of similar weight, named
+# $work/NAME_0.cc and so on. Adjacent files stay together. A file's weight is its size plus a constant for its headers.
 group() {
     while read -r file; do echo "$(($(stat -c %s "$crate/rocksdb/$file") + 30000)) $file"; done |
         awk -v groups="$2" -v to="$work/$1_" '
@@ -126,35 +131,37 @@ group() {
             }'
 }
 
-# Writes groups of sources, and a line for the compiler for each. Only where its flags are known: those of the crate's build script.
+# Writes the translation units, and their compiler arguments to $work/plan, one line each. The flags are copied from the
+# crate's build script, so this function fails on platforms for which they are not known.
 plan_groups() {
-    local cores flags sources of
+    local cores flags sources lz4_crate unit
     [ "$(uname -s)" = Linux ] || return 1
     crate=$(sources_of librocksdb-sys)
-    of=$(sources_of lz4-sys)
-    [ -n "$crate" ] && [ -n "$of" ] || return 1
-    flags="-std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW"
-    flags+=" -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT"
-    flags+=" -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT"
+    lz4_crate=$(sources_of lz4-sys)
+    [ -n "$crate" ] && [ -n "$lz4_crate" ] || return 1
+    flags="-std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint -DNDEBUG=1 -DLZ4=1"
+    flags+=" -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX"
+    flags+=" -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT"
+    flags+=" -DROCKSDB_RANGESYNC_PRESENT"
     case "$(uname -m)" in
     x86_64) flags+=" -msse4.2 -mpclmul" ;;
     aarch64) flags+=" -march=armv8-a+crc+aes+crypto" ;;
     *) return 1 ;;
     esac
-    flags+=" -I$crate/rocksdb/include -I$crate/rocksdb -I$crate -I$of/liblz4/lib"
-    # Two for each processor: with more, the same headers are read more often.
+    flags+=" -I$crate/rocksdb/include -I$crate/rocksdb -I$crate -I$lz4_crate/liblz4/lib"
+    # Two groups of each kind per CPU. More groups would parse the same headers more often.
     cores=$(nproc)
     cores=$((cores < 2 ? 2 : cores))
     sources=$(sed 's/[[:space:]]//g; /^$/d' "$crate/rocksdb_lib_sources.txt" | grep -vE "$unused")
-    grep -E "$often" <<<"$sources" | group often $((2 * cores)) || return 1
-    grep -vE "$often" <<<"$sources" | group seldom $((2 * cores)) || return 1
+    grep -E "$hot" <<<"$sources" | group often $((2 * cores)) || return 1
+    grep -vE "$hot" <<<"$sources" | group seldom $((2 * cores)) || return 1
     cp "$crate/build_version.cc" "$work/seldom_version.cc"
-    # As RocksDB's own Makefile compiles it. The longest first.
-    for of in "$work"/often_*.cc; do echo "-O2 $flags -c $of -o ${of%.cc}.o"; done >"$work/plan"
-    for of in "$work"/seldom_*.cc; do echo "-O1 $flags -c $of -o ${of%.cc}.o"; done >>"$work/plan"
+    # RocksDB's own Makefile also uses -O2. The slowest units are compiled first.
+    for unit in "$work"/often_*.cc; do echo "-O2 $flags -c $unit -o ${unit%.cc}.o"; done >"$work/plan"
+    for unit in "$work"/seldom_*.cc; do echo "-O1 $flags -c $unit -o ${unit%.cc}.o"; done >>"$work/plan"
 }
 
-# Cargo compiles the crate as it comes: one file after the other.
+# Fallback: writes a cargo project that builds the unmodified crate, which compiles each source file separately.
 plan_one_by_one() {
     mkdir -p "$work/src"
     cat >"$work/Cargo.toml" <<TOML
@@ -175,23 +182,23 @@ TOML
 }
 
 build() {
-    local log objects total started pid status how=${1:-groups}
+    local log objects total started pid status mode=${1:-groups}
     work="$cache/.build-$name"
-    # We hold the lock, so whatever is left here was interrupted.
+    # This process holds the lock, so any remaining build directory is from an interrupted run.
     rm -rf "$cache"/.build-rocksdb-* "$cache"/.staging-rocksdb-*
     mkdir -p "$work"
     log="$work/build.log"
     say "building RocksDB ${sys_version#*+} once ($features; $compiler; log: $log)"
     started=$SECONDS
-    # A process group of its own, so that an interruption ends the compilers too; the caller's flags must not leak in.
-    if [ "$how" = groups ] && plan_groups; then
+    # Use a separate process group so that an interrupt also stops the compilers. Do not inherit the caller's flags.
+    if [ "$mode" = groups ] && plan_groups; then
         total=$(wc -l <"$work/plan")
         say "this takes 4 to 8 minutes on two cores, and is not repeated until the crate or the compiler changes"
-        # shellcheck disable=SC2016  # $1 and the like are the inner shell's
+        # shellcheck disable=SC2016  # the inner shell expands $1 and $2
         setsid bash -c 'xargs -P "$(nproc)" -I{} sh -c "exec $2 {}" <"$1/plan" && ar crs "$1/librocksdb.a" "$1"/*.o' \
             _ "$work" "${CXX:-c++}" >"$log" 2>&1 9>&- </dev/null &
     else
-        how=one_by_one
+        mode=one_by_one
         total=343
         plan_one_by_one
         say "this takes 10 to 20 minutes on two cores, and is not repeated until the crate or the compiler changes"
@@ -199,11 +206,12 @@ build() {
         setsid env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u ROCKSDB_COMPILE -u RUSTFLAGS -u CARGO_ENCODED_RUSTFLAGS \
             -u CARGO_BUILD_TARGET -u CARGO_TARGET_DIR RUSTFLAGS="$flags" \
             bash -c 'cd "$1" && cargo build --release --target-dir "$1/target" && cp "$(find target/release/build \
-                -path "*librocksdb-sys*" -name librocksdb.a | head -n 1)" "$1/"' _ "$work" >"$log" 2>&1 9>&- </dev/null &
+                -path "*librocksdb-sys*" -name librocksdb.a | head -n 1)" "$1/"' \
+            _ "$work" >"$log" 2>&1 9>&- </dev/null &
     fi
     pid=$!
     # shellcheck disable=SC2064
-    trap "kill -TERM -- -$pid 2>/dev/null; rm -rf '$work'; say 'interrupted; nothing was kept'; exit 130" INT TERM HUP
+    trap "kill -TERM -- -$pid 2>/dev/null; rm -rf '$work'; say 'interrupted; build discarded'; exit 130" INT TERM HUP
 
     local step=0
     while kill -0 "$pid" 2>/dev/null; do
@@ -211,22 +219,23 @@ build() {
         step=$((step + 1))
         [ $((step % 15)) -eq 0 ] || continue
         objects=$(find "$work" -name '*.o' 2>/dev/null | wc -l)
-        say "$(printf '%d of about %d parts, %d min %02d s' "$objects" "$total" \
+        say "$(printf '%d of about %d object files, %d min %02d s' "$objects" "$total" \
             $(((SECONDS - started) / 60)) $(((SECONDS - started) % 60)))"
     done
     status=0
     wait "$pid" || status=$?
     trap - INT TERM HUP
-    if [ "$status" -ne 0 ] && [ "$how" = groups ]; then
-        say "compiling the sources in groups failed ($(grep -m 1 -E 'error' "$log" | cut -c 1-200)); now one by one"
+    if [ "$status" -ne 0 ] && [ "$mode" = groups ]; then
+        say "the unity build failed ($(grep -m 1 -E 'error' "$log" | cut -c 1-200)); compiling the files separately"
         build one_by_one
         return
     fi
     if [ "$status" -ne 0 ]; then
         tail -n 30 "$log" >&2
-        die "the build failed (above: the end of $log). Missing compiler or libclang: run scripts/setup.sh"
+        die "the build failed (see the end of $log above). If the compiler or libclang is missing, run scripts/setup.sh"
     fi
-    [ -f "$work/librocksdb.a" ] || die "the build ended well but left no librocksdb.a; is ROCKSDB_LIB_DIR set in a cargo config file?"
+    [ -f "$work/librocksdb.a" ] ||
+        die "the build succeeded but produced no librocksdb.a; is ROCKSDB_LIB_DIR set in a cargo config file?"
     install_library "$work/librocksdb.a" "built by scripts/rocksdb.sh in $((SECONDS - started)) s"
     rm -rf "$work"
     say "done in $(((SECONDS - started) / 60)) min $(((SECONDS - started) % 60)) s: $library"

@@ -25,23 +25,25 @@ esac
 
 # --- Rust -------------------------------------------------------------------------------------------------------------
 pin=$(sed -n 's/^channel *= *"\(.*\)"/\1/p' "$root/rust-toolchain.toml" 2>/dev/null || true)
-have cargo || die "cargo not found. Install Rust ${pin:-1.95} or newer with rustup (https://rustup.rs), then repeat."
+have cargo || die "cargo not found. Install Rust ${pin:-1.95} or newer with rustup (https://rustup.rs), then retry."
 if ! cargo_version=$(cd "$root" && cargo --version 2>&1); then
     printf '%s\n' "$cargo_version" >&2
-    die "cargo does not start in this tree. With rustup: rustup toolchain install ${pin:-stable}"
+    die "cargo does not start in this repository. With rustup: rustup toolchain install ${pin:-stable}"
 fi
-(cd "$root" && rustc --version >/dev/null 2>&1) || die "rustc does not start. With rustup: rustup toolchain install ${pin:-stable}"
+(cd "$root" && rustc --version >/dev/null 2>&1) ||
+    die "rustc does not start. With rustup: rustup toolchain install ${pin:-stable}"
 
 # --- Debian packages --------------------------------------------------------------------------------------------------
 missing=()
-why=()
-need() { missing+=("$1"); why+=("$1 ($2)"); }
+reasons=()
+need() { missing+=("$1"); reasons+=("$1 ($2)"); }
 
 # bindgen generates the RocksDB bindings. It loads libclang at build time and needs clang's built-in headers.
 # libclang-cpp, which other tools install, is a different library and does not count.
 libclang_version() {
     local lib base
-    for lib in /usr/lib/llvm-*/lib/libclang-[0-9]*.so* /usr/lib/llvm-*/lib/libclang.so* /usr/lib/*/libclang-[0-9]*.so*; do
+    for lib in /usr/lib/llvm-*/lib/libclang-[0-9]*.so* /usr/lib/llvm-*/lib/libclang.so* \
+        /usr/lib/*/libclang-[0-9]*.so*; do
         [ -e "$lib" ] || continue
         base=${lib##*/libclang-}
         base=${base%%.*}
@@ -60,16 +62,17 @@ libclang_candidate() {
     echo 14
 }
 clang_headers() {
-    compgen -G "/usr/lib/llvm-$1/lib/clang/*/include/stddef.h" >/dev/null || compgen -G "/usr/lib/clang/$1*/include/stddef.h" >/dev/null
+    compgen -G "/usr/lib/llvm-$1/lib/clang/*/include/stddef.h" >/dev/null ||
+        compgen -G "/usr/lib/clang/$1*/include/stddef.h" >/dev/null
 }
 
 if [ "$goal" != compilers ] && [ "$goal" != image ] && [ -z "${LIBCLANG_PATH:-}" ]; then
     if v=$(libclang_version); then
-        clang_headers "$v" || need "libclang-common-$v-dev" "headers that go with libclang $v"
+        clang_headers "$v" || need "libclang-common-$v-dev" "headers for libclang $v"
     else
         v=$(libclang_candidate)
         need "libclang1-$v" "libclang for the RocksDB bindings"
-        need "libclang-common-$v-dev" "its headers"
+        need "libclang-common-$v-dev" "headers for libclang"
     fi
 fi
 cxx=${CXX:-c++}
@@ -78,15 +81,15 @@ have cc || need gcc "linker for Rust"
 have make || need make "the Makefile"
 have flock || need util-linux "flock"
 if [ "$goal" = smoke ] || [ "$goal" = external ]; then
-    have openssl || need openssl "tests make a certificate for a back end behind TLS"
-    have strace || need strace "tests look at the system calls of a running node"
-    have ps || need procps "tests look for the processes of plugins"
-    have chromium || need chromium "tests drive the pages in a browser"
+    have openssl || need openssl "tests generate a certificate for a TLS backend"
+    have strace || need strace "tests trace the system calls of a running node"
+    have ps || need procps "tests list plugin processes"
+    have chromium || need chromium "tests run the web pages in a browser"
     compgen -G '/usr/share/fonts/*/wqy*' >/dev/null || compgen -G '/usr/share/fonts/wqy*' >/dev/null \
-        || need fonts-wqy-microhei "the pages show Chinese"
+        || need fonts-wqy-microhei "the web pages show Chinese text"
 fi
 if [ "$goal" = external ]; then
-    python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "the Python SDK is installed in a virtual environment"
+    python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "virtual environment for the Python SDK"
 fi
 if [ "$goal" = image ]; then
     have buildah || need buildah "builds the image, without a daemon"
@@ -95,10 +98,10 @@ if [ "$goal" = image ]; then
 fi
 
 if [ ${#missing[@]} -eq 0 ]; then
-    say "$cargo_version; system packages: all there"
+    say "$cargo_version; all system packages are installed"
 else
-    say "$cargo_version; missing system packages: ${why[*]}"
-    have apt-get || die "apt-get not found. Install the equivalents of these Debian packages by hand: ${missing[*]}"
+    say "$cargo_version; missing system packages: ${reasons[*]}"
+    have apt-get || die "apt-get not found. Install the equivalents of these Debian packages manually: ${missing[*]}"
     as_root=()
     if [ "$(id -u)" -ne 0 ]; then
         have sudo || die "not root and no sudo. Run as root: apt-get install -y --no-install-recommends ${missing[*]}"
@@ -111,7 +114,7 @@ else
         </dev/null >"$log" 2>&1; then
         tail -n 20 "$log" >&2
         rm -f "$log"
-        die "apt-get failed (above). Repair it, or install by hand: ${missing[*]}"
+        die "apt-get failed (see above). Fix the error, or install manually: ${missing[*]}"
     fi
     rm -f "$log"
     say "installed: ${missing[*]}"
@@ -119,7 +122,7 @@ fi
 
 case "$goal" in compilers | image) exit 0 ;; esac
 
-# --- Software for tests/external ---------------------------------------------------------------------------------------
+# --- Software for tests/external --------------------------------------------------------------------------------------
 case "$goal" in
 smoke) "$root/scripts/clients.sh" web js ;;
 external)
@@ -135,7 +138,7 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
     library_dir=$("$root/scripts/rocksdb.sh")
     say "RocksDB: $library_dir"
 elif [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ]; then
-    say "RocksDB: using yours, ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR"
+    say "RocksDB: using ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR"
 else
-    die "ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR holds no librocksdb.a. Unset it to have the library built, or correct it."
+    die "ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR contains no librocksdb.a. Correct it, or unset it to build the library."
 fi

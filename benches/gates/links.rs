@@ -1,4 +1,4 @@
-//! Bounds on what the links between two nodes cost, in things that can be counted (cluster-and-raft 4.20).
+//! Upper bounds on the bytes, frames and allocations of the Raft link between two nodes (cluster-and-raft 4.20).
 
 use bytes::Bytes;
 use wukong_benches::counting::{AllocStats, count_allocs};
@@ -8,18 +8,21 @@ use wukong_core::raft::config::Replica;
 use wukong_core::raft::message::{Body, Entry, Envelope, Fetch, Item as LogItem, Message};
 use wukong_core::time::Instant;
 
+/// The number of slot Raft groups that share the link.
 const GROUPS: u16 = 64;
 
 fn replica(node: u16) -> Replica {
     Replica { node: NodeId(node), store: StoreId(u128::from(node) << 100 | 0xABCD) }
 }
 
-/// Two nodes and the link between them.
+/// Both ends of the link between nodes 1 and 2, connected in memory.
 struct NodePair {
     ends: [Links; 2],
     out: Vec<Output>,
     items: Vec<Item>,
+    /// Bytes transferred in both directions.
     bytes: usize,
+    /// Frames transferred in both directions.
     frames: usize,
 }
 
@@ -41,6 +44,7 @@ impl NodePair {
         Self { ends, out: Vec::new(), items: Vec::new(), bytes: 0, frames: 0 }
     }
 
+    /// Queues a Raft message for `slot` from node `from` to the other node.
     fn send(&mut self, from: u16, slot: u16, message: Message) {
         let (from, to) = (replica(from), replica(3 - from));
         let envelope = Envelope { from, to, from_incarnation: Incarnation(41), epoch: Epoch(12), message };
@@ -48,7 +52,7 @@ impl NodePair {
         self.ends[usize::from(from.node.0) - 1].send(to.node, SlotId(slot), item);
     }
 
-    /// What `from` has to say reaches the other side; how many items.
+    /// Delivers the queued frames of node `from` to the other node. Returns the number of items received.
     fn exchange(&mut self, from: u16) -> usize {
         let index = usize::from(from) - 1;
         self.ends[index].flush(Instant(0), &mut self.out);
@@ -57,12 +61,14 @@ impl NodePair {
             let Output::Frame { frame, .. } = output else { panic!("{output:?}") };
             self.bytes += frame.len();
             self.frames += 1;
-            self.ends[1 - index].receive(NodeId(from), Incarnation(41), &frame, &mut self.items).expect("our own");
+            self.ends[1 - index]
+                .receive(NodeId(from), Incarnation(41), &frame, &mut self.items)
+                .expect("frame should decode");
         }
         self.items.len()
     }
 
-    /// The half of the groups that `leader` leads beats, and is answered.
+    /// Sends a heartbeat in each group that node `leader` leads (half of all groups), and delivers the responses.
     fn exchange_heartbeats(&mut self, leader: u16, seq: u64) {
         let led_slots = || (0..GROUPS).filter(move |slot| slot % 2 == leader % 2);
         led_slots()
@@ -89,7 +95,7 @@ impl NodePair {
     }
 }
 
-/// 64 slot groups, half of them led by each side, beat ten times a second; nothing else happens.
+/// Each node leads half of the 64 slot groups and sends ten heartbeats per second. There is no other traffic.
 #[test]
 fn idle_link_uses_little_bandwidth() {
     let mut pair = NodePair::new();
@@ -102,18 +108,19 @@ fn idle_link_uses_little_bandwidth() {
         count_allocs(|| (100..200).for_each(|s| run_second(&mut pair, s)));
     let per_frame = allocations as f64 / pair.frames as f64;
     println!(
-        "idle: {} B/s, {} frames/s, {per_frame:.3} allocations ({} B) a frame",
+        "idle link: {} B/s, {} frames/s, {per_frame:.3} allocations ({} B) per frame",
         pair.bytes / 100,
         pair.frames / 100,
         bytes / pair.frames as u64
     );
     assert_eq!(pair.frames, 100 * 40);
-    assert!(pair.bytes / 100 < 3_000, "{} B/s, both directions together", pair.bytes / 100);
-    // Frames are cut from chunks of 8 KiB.
-    assert!(per_frame < 0.03, "{per_frame} allocations a frame");
+    assert!(pair.bytes / 100 < 3_000, "idle link uses {} B/s in both directions combined", pair.bytes / 100);
+    // Frames are split off shared 8 KiB buffers, so most frames need no allocation.
+    assert!(per_frame < 0.03, "{per_frame} allocations per frame");
 }
 
-/// 64 entries of 300 bytes cost an allocation for the frame and one for each list that holds them; bodies are not copied.
+/// Transferring 64 entries of 300 bytes allocates once for the frame and once for each list that holds the entries. The
+/// receiver does not copy the entry bodies.
 #[test]
 fn received_entries_are_not_copied() {
     let mut pair = NodePair::new();
@@ -129,7 +136,7 @@ fn received_entries_are_not_copied() {
         cost = count_allocs(|| assert_eq!(pair.exchange(1), 1)).1;
         pair.exchange_heartbeats(2, 1);
     }
-    println!("64 entries of 300 bytes: {} allocations of {} bytes", cost.allocations, cost.bytes);
+    println!("64 entries of 300 bytes: {} allocations, {} bytes in total", cost.allocations, cost.bytes);
     assert!(cost.allocations <= 14, "{cost:?}");
     assert!(cost.bytes < 64 * 300 * 2 + 30_000, "{cost:?}");
 }

@@ -1,5 +1,6 @@
-//! Bounds on what a message costs, in things that can be counted. Each bound is about a quarter above the count of the
-//! day it was set: raise one only together with the reason.
+//! Upper bounds on the syncs, allocations, socket writes and bytes per message, and on idle memory use.
+//!
+//! Each bound was set about 25% above the value measured at the time. If you raise a bound, document the reason.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use wukong_proto::Text;
 
 const PAYLOAD: [u8; 256] = [0x5A; 256];
 
-/// Rounds in which `per_round` of `count` pairs send one message each, after as many that are not counted.
+/// Connects `count` user pairs and measures `rounds` rounds, after the same number of warm-up rounds. In each round,
+/// `per_round` pairs send one message each.
 fn run_workload(count: usize, per_round: usize, rounds: usize) -> ShardStats {
     let mut world = World::new();
     let pairs = connect_pairs(&mut world, count);
@@ -24,7 +26,7 @@ fn run_workload(count: usize, per_round: usize, rounds: usize) -> ShardStats {
     world.take_stats();
     run_rounds(&mut world, rounds);
     let stats = world.take_stats();
-    println!("{count} pairs, {per_round} messages a wake-up:\n{stats:#?}");
+    println!("{count} pairs, {per_round} messages per turn:\n{stats:#?}");
     for (metric, n) in [
         ("allocations", stats.allocs.allocations),
         ("allocated bytes", stats.allocs.bytes),
@@ -37,21 +39,22 @@ fn run_workload(count: usize, per_round: usize, rounds: usize) -> ShardStats {
     ] {
         println!("  {metric} per message: {:.3}", stats.per_message(n));
     }
-    assert_eq!(stats.acked, (per_round * rounds) as u64, "one SENDACK per SEND");
-    assert_eq!(stats.delivered, stats.acked, "one RECV per message");
+    assert_eq!(stats.acked, (per_round * rounds) as u64, "expected one SENDACK per SEND");
+    assert_eq!(stats.delivered, stats.acked, "expected one RECV per message");
     stats
 }
 
+/// Asserts that `count`, divided by the number of acknowledged messages, is at most `bound`.
 #[track_caller]
 fn assert_per_message_max(stats: &ShardStats, metric: &str, count: u64, bound: f64) {
     let actual = stats.per_message(count);
-    assert!(actual <= bound, "{metric} per message: {actual:.3}, at most {bound} are allowed");
+    assert!(actual <= bound, "{metric} per message: {actual:.3} exceeds the bound of {bound}");
 }
 
 #[test]
 fn single_message_costs_one_sync() {
     let stats = run_workload(10, 1, 500);
-    // Beside its own, a share of the sync that reserves message ids once a second.
+    // The extra 0.01 covers the sync that reserves message IDs once per second.
     assert_per_message_max(&stats, "syncs", stats.syncs, 1.01);
     assert_per_message_max(&stats, "batches", stats.batches, 1.01);
     assert_per_message_max(&stats, "loads", stats.loads, 0.0);
@@ -67,10 +70,10 @@ fn messages_in_one_turn_share_one_sync() {
     assert_per_message_max(&stats, "loads", stats.loads, 0.0);
     assert_per_message_max(&stats, "allocations", stats.allocs.allocations, 9.5);
     assert_per_message_max(&stats, "allocated bytes", stats.allocs.bytes, 3_300.0);
-    // A SENDACK and a RECV; nothing is written twice.
+    // One write for the SENDACK and one for the RECV. Nothing is retransmitted.
     assert_per_message_max(&stats, "socket writes", stats.writes, 2.0);
     assert_per_message_max(&stats, "written bytes", stats.written_bytes, 520.0);
-    // 256 bytes of payload, 36 of client_msg_no, and all indexes with their keys.
+    // This includes the 256-byte payload, the 36-byte `client_msg_no`, and all index rows with their keys.
     assert_per_message_max(&stats, "batch bytes", stats.batch_bytes, 560.0);
 }
 
@@ -96,29 +99,29 @@ fn new_channel_acks_after_two_syncs() {
     let sender = world.connect("sender");
     world.take_stats();
     for i in 0..100 {
-        world.run_round(&[(sender, format!("stranger{i}").into())], &PAYLOAD);
+        world.run_round(&[(sender, format!("receiver{i}").into())], &PAYLOAD);
     }
     let stats = world.take_stats();
     println!("new channels: {stats:#?}");
     assert_eq!(stats.acked, 100);
     assert_per_message_max(&stats, "syncs before the SENDACK", stats.syncs_before_acks, 2.02);
-    // One more for what follows: the conversation of the receiver.
+    // A third sync follows the SENDACK and stores the recipient's conversation.
     assert_per_message_max(&stats, "syncs", stats.syncs, 3.02);
 }
 
 #[test]
 fn idle_connection_uses_little_memory() {
     let mut world = World::new();
-    // What the shard holds for itself is nobody's connection.
+    // Exclude the memory that the shard allocates at startup.
     world.take_stats();
-    // Key exchanges are slow without optimisation, hence so few.
+    // Use few connections, because the key exchange is slow in debug builds.
     for i in 0..300 {
         world.connect(&format!("user{i:04}"));
     }
     let stats = world.take_stats();
     let bytes_per_conn = stats.allocs.live_bytes / 300;
-    println!("an idle connection holds {bytes_per_conn} bytes of the shard");
-    assert!(bytes_per_conn <= 1_536, "an idle connection holds {bytes_per_conn} bytes of the shard");
+    println!("an idle connection uses {bytes_per_conn} bytes of shard memory");
+    assert!(bytes_per_conn <= 1_536, "an idle connection uses {bytes_per_conn} bytes of shard memory");
 }
 
 #[test]
@@ -126,11 +129,11 @@ fn idle_channel_is_evicted_from_memory() {
     const CHANNELS: usize = 300;
     let mut world = World::new();
     let sender = world.connect("sender");
-    let targets: Vec<(usize, Text)> = (0..CHANNELS).map(|i| (sender, format!("stranger{i:04}").into())).collect();
+    let targets: Vec<(usize, Text)> = (0..CHANNELS).map(|i| (sender, format!("receiver{i:04}").into())).collect();
     let burst =
         |world: &mut World| targets.iter().for_each(|target| world.run_round(std::slice::from_ref(target), &PAYLOAD));
     let idle = |world: &mut World| world.idle_for(Duration::from_secs(100));
-    // What the slots remember of new channels is bounded by itself.
+    // Create the channels before measuring. The data that slots cache for new channels has its own limit.
     burst(&mut world);
     idle(&mut world);
 
@@ -141,6 +144,9 @@ fn idle_channel_is_evicted_from_memory() {
     };
     let active = bytes_per_channel(&burst);
     let quiesced = active + bytes_per_channel(&idle);
-    println!("a channel holds {active} bytes of the shard when it is warm, {quiesced} when it is cold");
-    assert!(active <= 5_120 && quiesced <= 512, "{active} bytes warm, {quiesced} cold");
+    println!("shard memory per channel: {active} bytes when active, {quiesced} bytes when quiesced");
+    assert!(
+        active <= 5_120 && quiesced <= 512,
+        "shard memory per channel: {active} bytes when active, {quiesced} bytes when quiesced"
+    );
 }

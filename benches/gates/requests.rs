@@ -1,4 +1,5 @@
-//! What reading a request of the HTTP API allocates: about its size, whatever stands in it.
+//! Checks that parsing an HTTP API request allocates about as much memory as the size of its body, regardless of the
+//! JSON structure.
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -15,7 +16,7 @@ use wukong_net::shards::ShardApi;
 
 const MIB: usize = 1 << 20;
 
-/// Does everything at once.
+/// A stub of the shards that completes every call immediately.
 struct StubCore;
 
 impl ShardApi for StubCore {
@@ -38,19 +39,22 @@ impl ShardApi for StubCore {
     }
 }
 
-/// Posts a body and counts. The body itself is made before.
+/// Posts `body` to `path`. Returns the status and the allocations made to handle the request, excluding the creation of
+/// the request itself.
 fn post(path: &str, body: &str) -> (StatusCode, AllocStats) {
     let settings = Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() };
     let api = Api::new(Arc::new(StubCore), None, 1, Addresses::default(), Box::new(Vec::new)).with_settings(settings);
     let router = router(Arc::new(api));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let request =
-        Request::post(path).header("content-length", body.len()).body(Body::from(body.to_owned())).expect("fine");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime should build");
+    let request = Request::post(path)
+        .header("content-length", body.len())
+        .body(Body::from(body.to_owned()))
+        .expect("valid request");
     let (response, allocs) = count_allocs(|| runtime.block_on(router.oneshot(request)).expect("infallible"));
     (response.status(), allocs)
 }
 
-/// As many elements as fit into 1 MiB.
+/// Builds a JSON body of about 1 MiB by repeating `element` between `prefix` and `suffix`.
 fn fill_body(prefix: &str, element: &str, suffix: &str) -> String {
     let list = element.repeat(MIB / element.len());
     format!("{prefix}{}{suffix}", list.trim_end_matches(','))
@@ -62,9 +66,9 @@ fn request_parsing_allocates_about_body_size() {
         ("objects", fill_body(r#"{"a":["#, r#"{"":0},"#, "]}")),
         ("numbers", fill_body(r#"{"a":["#, "0,", "]}")),
         ("arrays", fill_body(r#"{"uid":["#, "[],", "]}")),
-        ("texts", fill_body(r#"{"uids":["#, r#""","#, r#"],"subscribers":[]}"#)),
-        ("members", fill_body("{", r#""":0,"#, "}")),
-        ("members of a member", fill_body(r#"{"header":{"#, r#""":0,"#, "}}")),
+        ("strings", fill_body(r#"{"uids":["#, r#""","#, r#"],"subscribers":[]}"#)),
+        ("fields", fill_body("{", r#""":0,"#, "}")),
+        ("nested fields", fill_body(r#"{"header":{"#, r#""":0,"#, "}}")),
         ("items", fill_body(r#"{"run_id":"r","batch_id":"b","uid":"u","login_uid":"u","items":["#, r#"{"":0},"#, "]}")),
         (
             "a long item",
@@ -79,7 +83,7 @@ fn request_parsing_allocates_about_body_size() {
             ),
         ),
         ("a list", fill_body("[", r#""","#, "]")),
-        ("a text", format!(r#"{{"uid":"{}"}}"#, "x".repeat(MIB))),
+        ("a long string", format!(r#"{{"uid":"{}"}}"#, "x".repeat(MIB))),
     ];
     let routes = [
         "/user/token",
@@ -102,12 +106,16 @@ fn request_parsing_allocates_about_body_size() {
     ];
     for (name, body) in &bodies {
         let allocs = routes.map(|path| (post(path, body).1.bytes, path));
-        let (max_bytes, path) = allocs.iter().max().expect("some");
-        println!("{name}: {:.2} bytes a byte at most, by {path}", *max_bytes as f64 / body.len() as f64);
-        // Once to collect it, and once for what a route takes out of it; a hundred thousand names are 4 MiB.
+        let (max_bytes, path) = allocs.iter().max().expect("the route list is not empty");
+        println!(
+            "{name}: at most {:.2} bytes allocated per body byte (route {path})",
+            *max_bytes as f64 / body.len() as f64
+        );
+        // Allow one copy to buffer the body and one for the values that the route extracts. The extra 4 MiB covers a
+        // list of 100,000 names.
         assert!(
             *max_bytes < 2 * body.len() as u64 + 4 * MIB as u64,
-            "{name}: {max_bytes} bytes for {} by {path}",
+            "{name}: allocated {max_bytes} bytes for a body of {} bytes (route {path})",
             body.len()
         );
     }
@@ -117,7 +125,7 @@ fn request_parsing_allocates_about_body_size() {
 fn small_request_allocates_little() {
     let body = r#"{"from_uid":"ann","channel_id":"bob","channel_type":1,"payload":"aGk=","client_msg_no":"m1"}"#;
     let (status, AllocStats { allocations, bytes, .. }) = post("/message/send", body);
-    println!("POST /message/send: {allocations} allocations of {bytes} bytes");
+    println!("POST /message/send: {allocations} allocations, {bytes} bytes in total");
     assert_eq!(status, StatusCode::OK);
     assert!(allocations <= 60 && bytes < 10_000, "{allocations} allocations, {bytes} bytes");
 }

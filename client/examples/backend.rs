@@ -1,10 +1,10 @@
-//! What a back end does: it makes a group, writes to it, and reads what was said.
+//! A backend that uses the HTTP API to create a group, send a message and read the history.
 //!
 //! ```sh
 //! cargo run -p wukong-client --example backend
 //! ```
 //!
-//! An argument names the HTTP API of the server: `host:port`.
+//! The optional argument is the `host:port` of the server's HTTP API.
 
 use wukong_client::{Api, Channel, Draft, HistoryRange};
 
@@ -13,12 +13,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let addr = std::env::args().nth(1).unwrap_or("127.0.0.1:5001".to_owned());
     let api = Api::new(&addr);
 
-    // Making it again changes nothing, so a back end need not know whether it exists.
+    // This call is idempotent, so a backend need not check whether the group exists.
     let team = Channel::group("team");
     api.create_channel(&team, &["alice", "bob"]).await?;
     api.add_members(&team, &["carol"]).await?;
 
-    // Should this fail half way, the same draft can be sent again: it is stored once.
+    // If this call fails, it is safe to send the same draft again. The server stores it only once.
     let draft = Draft::text(&team, "Welcome, Carol");
     let receipt = api.send("alice", &draft).await?;
     println!("stored as message {} of {}", receipt.message_seq, team.id);

@@ -1,11 +1,11 @@
-//! A bot that repeats what people say to it:
+//! A bot that sends each text message back to the channel that it came from.
 //!
 //! ```sh
 //! cargo run -p wukong-client --example echo_bot
 //! ```
 //!
-//! Then write to it, in another terminal: `./wukongim chat --uid alice --to echo`. Arguments name the bot and the server:
-//! `echo 127.0.0.1:5100`.
+//! Send it a message from another terminal with `./wukongim chat --uid alice --to echo`. The optional arguments are the
+//! bot's uid and the server address, by default `echo 127.0.0.1:5100`.
 
 use std::env::args;
 
@@ -16,18 +16,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let name = args().nth(1).unwrap_or("echo".to_owned());
     let addr = args().nth(2).unwrap_or("127.0.0.1:5100".to_owned());
     let (bot, mut inbox) = Client::connect(&addr, Login::new(&name)).await?;
-    println!("{name} listens at {addr}");
+    println!("{name} is connected to {addr}");
 
-    // The client connects again by itself; this ends when the bot is logged in elsewhere, or may not log in any more.
+    // The client reconnects automatically. The loop ends if the bot is kicked or its login is rejected.
     while let Some(message) = inbox.next_message().await {
-        // Other devices of the bot get what it says, too.
+        // Skip the bot's own messages, which are also delivered to its other devices.
         let Some(text) = message.text().filter(|_| message.from != name) else { continue };
-        // The name of an answer follows from that of the question, so a bot that crashed here and gets the question again
-        // answers it once.
+        // The reply's `client_msg_no` is derived from the message ID. If the bot crashes here and receives the message
+        // again, the server discards the duplicate reply.
         let reply =
             Draft { client_msg_no: format!("echo-{}", message.message_id), ..Draft::text(&message.channel, &text) };
         if let Err(error) = bot.send(reply).await {
-            println!("no answer to {}: {error}", message.from);
+            println!("failed to reply to {}: {error}", message.from);
         }
     }
     Ok(())

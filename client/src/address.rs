@@ -1,14 +1,14 @@
-//! Where a server takes clients, as people write it.
+//! Parses a server address: `host:port`, `tcp://host:port` or `ws://host:port`.
 
 use std::str::FromStr;
 
 use crate::wire::Transport;
 
-/// An address for a [`Connection`](crate::Connection).
+/// The parsed server address of a [`Connection`](crate::Connection).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     pub transport: Transport,
-    /// `host:port`.
+    /// The `host:port` to connect to, without the scheme.
     pub host: String,
 }
 
@@ -20,14 +20,14 @@ impl FromStr for Address {
         let transport = match scheme {
             "tcp" => Transport::Tcp,
             "ws" => Transport::WebSocket,
-            "wss" => return Err(format!("'{text}': TLS is not spoken here; connect to the server behind the proxy")),
-            _ => return Err(format!("'{text}' is neither host:port nor ws://host:port")),
+            "wss" => return Err(format!("invalid address '{text}': TLS is not supported; use ws:// or tcp://")),
+            _ => return Err(format!("invalid address '{text}': expected host:port or ws://host:port")),
         };
         let host = rest.trim_end_matches('/');
         let port = host.rsplit_once(':').and_then(|(name, port)| port.parse::<u16>().ok().filter(|_| !name.is_empty()));
         match port {
             Some(_) => Ok(Address { transport, host: host.to_owned() }),
-            None => Err(format!("'{text}' names no port: expected is host:port, such as 127.0.0.1:5100")),
+            None => Err(format!("invalid address '{text}': expected host:port, such as 127.0.0.1:5100")),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! The same for programs without async: each call waits for its end. Not to be used within an async runtime.
+//! Blocking wrappers of [`crate::Connection`] and [`crate::Api`] for programs without async.
+//!
+//! Each wrapper owns a tokio runtime, so it must not be used inside another async runtime.
 
 use std::io;
 use std::time::Duration;
@@ -15,85 +17,94 @@ use crate::api::ApiError;
 use crate::connection::{ConnectError, RecvError};
 use crate::session::{Event, Login, OutgoingMessage};
 
-/// On the caller's thread, which does all the work while it waits.
+/// Creates a single-threaded runtime, which makes progress only while the caller blocks on it.
 fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// A [`Connection`](crate::Connection) that blocks.
+/// A blocking wrapper of [`Connection`](crate::Connection).
 #[derive(Debug)]
 pub struct Connection {
-    // Before the runtime that its socket belongs to.
+    // Declared first, so that the socket is dropped before its runtime.
     connection: crate::Connection,
     runtime: Runtime,
 }
 
 impl Connection {
-    /// Connects, logs in and waits for the server's yes; see [`Connection::open`](crate::Connection::open).
+    /// Connects, logs in and blocks until the server responds. See [`Connection::open`](crate::Connection::open).
     ///
     /// # Errors
-    /// There is no server, or it says no.
+    ///
+    /// Returns a [`ConnectError`] if the server is unreachable or rejects the login.
     pub fn connect(addr: &str, login: &Login) -> Result<Connection, ConnectError> {
         let runtime = runtime().map_err(ConnectError::Unreachable)?;
         let connection = runtime.block_on(crate::Connection::open(addr, login))?;
         Ok(Connection { connection, runtime })
     }
 
-    /// The connection itself, to ask or to queue.
+    /// Returns the underlying async connection, to query its state or to queue frames without flushing.
     pub fn inner(&mut self) -> &mut crate::Connection {
         &mut self.connection
     }
 
-    /// Sends a message to a person (a uid, type 1) or a group (type 2), and returns its client seq at once.
+    /// Sends a message to a user (channel type 1) or a group (channel type 2). Returns its `client_seq` without waiting
+    /// for the SENDACK.
     ///
     /// # Errors
-    /// The connection is gone: whether the message was stored is unknown; send it again with the same `client_msg_no`.
-    /// Or a text is too long for the wire (`InvalidInput`).
+    ///
+    /// Fails with `InvalidInput` if a field exceeds a protocol limit. Any other error means that the connection is lost
+    /// and the message may or may not be stored. In that case, resend it with the same `client_msg_no`.
     pub fn send(&mut self, to: &str, channel_type: u8, client_msg_no: &str, payload: &[u8]) -> io::Result<u32> {
         let seq = self.connection.send(to, channel_type, client_msg_no, payload).map_err(invalid_input)?;
         self.flush()?;
         Ok(seq)
     }
 
-    /// Sends a message with everything chosen by the caller.
+    /// Sends a message with the caller's choice of `client_seq` and flags.
     ///
     /// # Errors
-    /// As for [`send`](Connection::send).
+    ///
+    /// Fails in the same cases as [`send`](Connection::send).
     pub fn write(&mut self, message: &OutgoingMessage<'_>) -> io::Result<()> {
         self.connection.queue(message).map_err(invalid_input)?;
         self.flush()
     }
 
-    /// Tells the server that a message arrived; without it the server sends the message again.
+    /// Acknowledges a received message. The server redelivers messages that are not acknowledged.
     ///
     /// # Errors
-    /// The connection is gone.
+    ///
+    /// Fails if the connection is lost.
     pub fn recv_ack(&mut self, recv: &Recv) -> io::Result<()> {
         self.connection.recv_ack(recv).map_err(invalid_input)?;
         self.flush()
     }
 
-    /// Asks for a [`Event::Pong`].
+    /// Sends a ping. The response arrives as [`Event::Pong`].
     ///
     /// # Errors
-    /// The connection is gone.
+    ///
+    /// Fails if the connection is lost.
     pub fn ping(&mut self) -> io::Result<()> {
         self.connection.ping();
         self.flush()
     }
 
-    /// Writes what is queued.
+    /// Writes all queued frames to the socket.
     ///
     /// # Errors
-    /// The connection is gone.
+    ///
+    /// Fails if the connection is lost.
     pub fn flush(&mut self) -> io::Result<()> {
         self.runtime.block_on(self.connection.flush())
     }
 
-    /// The next event; none if nothing came within `most`.
+    /// Blocks until the next event arrives. Returns `None` if none arrives within `max_wait`.
     ///
     /// # Errors
-    /// The connection is gone. Events received before that were returned before.
+    ///
+    /// Returns a [`RecvError`] if the connection is lost or the server violates the protocol. All events that arrived
+    /// before the error are returned first.
     pub fn recv(&mut self, max_wait: Duration) -> Result<Option<Event>, RecvError> {
         self.runtime
             .block_on(async { timeout(max_wait, self.connection.next()).await })
@@ -105,7 +116,7 @@ fn invalid_input(error: EncodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
-/// An [`Api`](crate::Api) that blocks.
+/// A blocking wrapper of [`Api`](crate::Api).
 #[derive(Debug)]
 pub struct Api {
     api: crate::Api,
@@ -113,56 +124,64 @@ pub struct Api {
 }
 
 impl Api {
-    /// See [`Api::new`](crate::Api::new).
+    /// Creates a client for the API at `addr`. See [`Api::new`](crate::Api::new).
     ///
     /// # Panics
-    /// The operating system gives no descriptors.
+    ///
+    /// Panics if the tokio runtime cannot be created, for example at the file descriptor limit.
     #[must_use]
     pub fn new(addr: &str) -> Api {
-        let runtime = runtime().expect("the system gives descriptors to wait with");
+        let runtime = runtime().expect("failed to create a tokio runtime");
         Api { api: crate::Api::new(addr), runtime }
     }
 
-    /// See [`Api::with_manager_token`](crate::Api::with_manager_token).
+    /// Sets the manager token to send with each request, for servers that require one.
     #[must_use]
     pub fn with_manager_token(self, token: &str) -> Api {
         Api { api: self.api.with_manager_token(token), ..self }
     }
 
-    /// Waits for a call: `api.wait(async |api| api.online(&["alice"]).await)`.
+    /// Blocks on any method of the async client, for example `api.block_on(async |api|
+    /// api.online_devices(&["alice"]).await)`.
     ///
     /// # Errors
-    /// Those of the call.
+    ///
+    /// Returns the error of `call`.
     pub fn block_on<T>(&self, call: impl AsyncFnOnce(&crate::Api) -> Result<T, ApiError>) -> Result<T, ApiError> {
         self.runtime.block_on(async {
-            // Nothing ran since the last call. One turn finds sockets that were closed meanwhile, and the next takes them out of the pool.
+            // The runtime has been idle since the last call. The first yield detects sockets that were closed in the
+            // meantime, and the second removes them from the connection pool.
             yield_now().await;
             yield_now().await;
             call(&self.api).await
         })
     }
 
-    /// GET of any route: its answer as text.
+    /// Sends a GET request to any route and returns the response body as text.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    ///
+    /// Returns an [`ApiError`] if the request fails or the status is not 200.
     pub fn get(&self, path: &str) -> Result<String, ApiError> {
         let response = self.block_on(async |api| api.get(path).await)?;
         Ok(String::from_utf8_lossy(&response).into_owned())
     }
 
-    /// POST of any route with a JSON body: its answer, which is JSON.
+    /// Sends a POST request with a JSON body to any route and returns the parsed JSON response.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    ///
+    /// Returns an [`ApiError`] if the request fails, the status is not 200, or the response is not JSON.
     pub fn post(&self, path: &str, body: &impl Serialize) -> Result<Value, ApiError> {
-        serde_json::from_slice(&self.post_for_bytes(path, body)?).map_err(|_| ApiError::Malformed("it is no JSON"))
+        serde_json::from_slice(&self.post_for_bytes(path, body)?)
+            .map_err(|_| ApiError::Malformed("body is not valid JSON"))
     }
 
-    /// The same with the answer as it came.
+    /// Sends a POST request with a JSON body to any route and returns the raw response body.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    ///
+    /// Returns an [`ApiError`] if the request fails or the status is not 200.
     pub fn post_for_bytes(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
         self.block_on(async |api| api.post(path, body).await)
     }

@@ -1,4 +1,7 @@
-//! A user's client that stays: it connects again, repeats what was not confirmed, and acknowledges what was handed over.
+//! The high-level chat client: [`Client`] sends messages and [`Inbox`] receives them.
+//!
+//! A background task (see `worker`) reconnects automatically, resends unacknowledged messages, and acknowledges the
+//! messages that the application has processed.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,21 +18,22 @@ use crate::session::Login;
 use crate::sys;
 use crate::worker::{Command, InboxItem, SendWaiter, Worker};
 
-/// Why a message has no receipt.
+/// An error from [`Client::send`].
 #[derive(Clone, Debug)]
 pub enum SendError {
-    /// The server refused it, and told why. It is not stored.
+    /// The server rejected the message with this reason code and did not store it.
     Refused(ReasonCode),
-    /// The server could not say whether it was stored. Send this draft again: it will be stored once.
+    /// The server could not determine whether the message was stored. Send the enclosed draft again; the server stores
+    /// it only once.
     Unknown(Box<Draft>),
-    /// A name or the payload is too long for the wire.
+    /// A field or the payload exceeds a protocol limit.
     TooLong(EncodeError),
-    /// The client ended first, and it is unknown whether the message was stored.
+    /// The client ended before the server responded. The message may or may not be stored.
     Ended(EndReason),
 }
 
 impl SendError {
-    /// Whether the same [`Draft`] may be accepted a little later. It is stored once, however often it is sent.
+    /// Returns `true` if a later retry with the same [`Draft`] may succeed. Retries never create a duplicate.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, SendError::Unknown(_) | SendError::Refused(ReasonCode::RATE_LIMIT))
@@ -39,32 +43,32 @@ impl SendError {
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SendError::Refused(reason) => write!(f, "the server refused the message: {reason}"),
+            SendError::Refused(reason) => write!(f, "the server rejected the message: {reason}"),
             SendError::Unknown(_) => f.write_str(
-                "the server could not say whether the message was stored (it may be overloaded, or a hook may have failed; its log \
-                 tells): send the same draft again",
+                "the message may or may not be stored: send the same draft again. The server may be overloaded, \
+                 or a hook may have failed; check the server log",
             ),
-            SendError::TooLong(error) => write!(f, "the message does not fit the wire: {error}"),
-            SendError::Ended(reason) => write!(f, "whether the message was stored is unknown: {reason}"),
+            SendError::TooLong(error) => write!(f, "failed to encode the message: {error}"),
+            SendError::Ended(reason) => write!(f, "the message may or may not be stored: {reason}"),
         }
     }
 }
 
 impl std::error::Error for SendError {}
 
-/// Why a client does not connect again.
+/// The reason why a client has ended and does not reconnect.
 #[derive(Clone, Debug)]
 pub enum EndReason {
-    /// The server ended the session: the user logged in elsewhere, or the back end wants this device out.
+    /// The server ended the session, because the user logged in elsewhere or the backend signed the device out.
     Kicked {
-        /// 12 when kicked.
+        /// The reason code from the DISCONNECT frame, such as [`ReasonCode::CONNECT_KICK`].
         reason: ReasonCode,
-        /// For people; may be empty.
+        /// A human-readable explanation. May be empty.
         text: String,
     },
-    /// The server refused to let the user in again.
+    /// A reconnect failed permanently, because the server rejected the login.
     Refused(Arc<ConnectError>),
-    /// The program's async runtime stopped.
+    /// The application's async runtime shut down.
     Stopped,
 }
 
@@ -83,28 +87,32 @@ impl fmt::Display for EndReason {
 
 impl std::error::Error for EndReason {}
 
-/// What an [`Inbox`] tells.
+/// A message or a change of the connection state, returned by [`Inbox::next`].
 #[derive(Clone, Debug)]
 pub enum Notification {
-    /// A message came.
+    /// A message was received.
     Message(Message),
-    /// A text that was streamed into a message, such as the answer of a bot, has ended.
+    /// A streamed text, such as a bot's reply, has ended.
     Streamed(StreamedText),
-    /// The connection is gone, and why. The client connects again by itself.
+    /// The connection was lost for this reason. The client reconnects automatically.
     Disconnected(String),
-    /// The client is connected again, and has sent once more what was not confirmed. What others wrote meanwhile is in
-    /// the history only: ask [`Api::history`](crate::Api::history) for what follows the last message of each conversation.
+    /// The client has reconnected and resends its unacknowledged messages.
+    ///
+    /// Messages that arrived while it was disconnected are not delivered. Fetch them with
+    /// [`Api::history`](crate::Api::history), starting after the last known message of each conversation.
     Connected,
-    /// So many notices waited for the program that some were dropped. What they said is in the history.
+    /// The inbox was full, so some notifications were dropped. Fetch the dropped messages from the history.
     Missed,
-    /// The client ended, and will not connect again.
+    /// The client has ended and will not reconnect. This is the last notification.
     Ended(EndReason),
 }
 
-/// What both halves and the worker know of each other.
+/// The state that the worker shares with the `Client` and the `Inbox`.
 #[derive(Debug, Default)]
 pub(crate) struct SharedState {
+    /// Set when a notification is dropped, and cleared when the inbox reports `Notification::Missed`.
     pub missed: AtomicBool,
+    /// The reason why the worker ended. Unset while it runs, or if the runtime shut down.
     pub end_reason: OnceLock<EndReason>,
 }
 
@@ -114,27 +122,30 @@ impl SharedState {
     }
 }
 
-/// A logged-in user: the half that sends. Copies are cheap, and share the connection.
+/// The sending half of a logged-in user's client. Clones are cheap and share the connection.
 ///
-/// The connection stays until the last copy and the [`Inbox`] are dropped.
+/// The connection stays open until all clones and the [`Inbox`] are dropped.
 #[derive(Clone, Debug)]
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
+    /// Limits the number of unacknowledged messages to `UNACKED_SENDS_MAX`.
     permits: Arc<Semaphore>,
-    /// Whoever waits for room; others come after.
+    /// Held while a sender waits for a permit and queues its message, which keeps the messages in order.
     send_lock: Arc<Mutex<()>>,
     shared: Arc<SharedState>,
     encrypted: bool,
 }
 
 impl Client {
-    /// Logs in at `addr`: `host:port`, or `ws://host:port` for a WebSocket. From then on the client connects again
-    /// whenever it has to. To be called within a tokio runtime.
+    /// Connects to `addr` and logs in. `addr` is `host:port` for TCP, or `ws://host:port` for WebSocket. After that,
+    /// the client reconnects automatically. Must be called within a tokio runtime.
     ///
-    /// Without a `device_id` in `login` the client is a device of its own, which no other login of the user replaces.
+    /// If `login.device_id` is empty, the client generates a unique one, so that it is not replaced by another login
+    /// with the same device ID.
     ///
     /// # Errors
-    /// There is no server, or it says no.
+    ///
+    /// Returns a [`ConnectError`] if the server is unreachable or rejects the login. The first attempt is not retried.
     pub async fn connect(addr: &str, mut login: Login) -> Result<(Client, Inbox), ConnectError> {
         if login.device_id.is_empty() {
             login.device_id = sys::new_msg_no();
@@ -156,27 +167,31 @@ impl Client {
         Ok((Client { commands, permits, send_lock: Arc::default(), shared, encrypted }, inbox))
     }
 
-    /// Whether the server encrypts messages on their way. It does for every client but those of JSON-RPC.
+    /// Returns `true` if payloads are encrypted in transit. This server encrypts them for all clients except JSON-RPC
+    /// clients.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.encrypted
     }
 
-    /// Sends a text, and waits until the server has it for certain.
+    /// Sends a text message and waits until the server acknowledges it.
     ///
     /// # Errors
-    /// As for [`send`](Client::send).
+    ///
+    /// Fails in the same cases as [`send`](Client::send).
     pub async fn send_text(&self, to: &Channel, text: &str) -> Result<Receipt, SendError> {
         self.send(Draft::text(to, text)).await
     }
 
-    /// Sends a message, and waits until the server has it for certain, over as many connections as that takes. Messages
-    /// go out in the order in which their futures are first polled.
+    /// Sends a message and waits until the server acknowledges it, resending it after each reconnect. Messages are sent
+    /// in the order in which their futures are first polled.
     ///
-    /// Dropping the future does not call the message back.
+    /// Dropping the future does not cancel a message that is already queued.
     ///
     /// # Errors
-    /// The server refuses the message, or the client ends before the answer.
+    ///
+    /// Returns a [`SendError`] if the message is too large, the server does not accept it, or the client ends before
+    /// the response arrives.
     pub async fn send(&self, draft: Draft) -> Result<Receipt, SendError> {
         let ended_error = || SendError::Ended(self.shared.end_reason());
         let (result_tx, result_rx) = oneshot::channel();
@@ -191,25 +206,29 @@ impl Client {
     }
 }
 
-/// What comes to a logged-in user.
+/// The receiving half of a logged-in user's client.
 ///
-/// A message counts as received when the program asks for what follows it: until then the server would send it again to
-/// this connection.
+/// A message is acknowledged when the application requests the next notification. Until then, the server may redeliver
+/// the message on this connection.
 #[derive(Debug)]
 pub struct Inbox {
     items: mpsc::Receiver<InboxItem>,
     commands: mpsc::UnboundedSender<Command>,
-    /// The message that the program has, and will be done with when it asks for the next.
+    /// The message that was returned last. The next call to `next` acknowledges it.
     unacked: Option<wukong_proto::Recv>,
+    /// Whether `Notification::Ended` was already returned.
     end_reported: bool,
     shared: Arc<SharedState>,
 }
 
 impl Inbox {
-    /// Waits for the next notice; none after [`Notice::Ended`]. A future that is dropped before its end has lost nothing.
+    /// Acknowledges the previous message and waits for the next notification. Returns `None` after
+    /// [`Notification::Ended`].
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Notification> {
         if let Some(recv) = self.unacked.take() {
-            // A worker that has ended needs no acknowledgement.
+            // If the worker has ended, there is no connection to acknowledge on.
             let _ = self.commands.send(Command::Ack(recv));
         }
         let item = match self.items.try_recv() {
@@ -231,7 +250,7 @@ impl Inbox {
         }
     }
 
-    /// Waits for the next message, whatever happens to the connection meanwhile; none when the client has ended.
+    /// Waits for the next message and skips all other notifications. Returns `None` once the client has ended.
     pub async fn next_message(&mut self) -> Option<Message> {
         loop {
             if let Notification::Message(message) = self.next().await? {

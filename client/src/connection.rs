@@ -1,7 +1,7 @@
-//! One connection to a server, as long as it lasts.
+//! A single connection to a server, over TCP or WebSocket.
 //!
-//! [`Client`](crate::Client) stands on it and is what most programs want. A [`Connection`] shows each event of the
-//! protocol as it comes, and does nothing by itself.
+//! A [`Connection`] exposes every protocol event. It does not reconnect, ping or acknowledge messages automatically.
+//! Most applications should use [`Client`](crate::Client), which is built on it.
 
 use std::fmt;
 use std::io;
@@ -18,22 +18,22 @@ use crate::sys::{random, wall_ms};
 use crate::wire::{StartError, Wire, WireError};
 use crate::ws::WsError;
 
-/// Why there is no connection.
+/// An error while connecting or logging in.
 #[derive(Debug)]
 pub enum ConnectError {
-    /// The address is none; the text says what is expected.
+    /// The address is invalid. The message describes the expected format.
     Address(String),
-    /// No server can be reached.
+    /// The TCP connection could not be established.
     Unreachable(io::Error),
-    /// The server refused the login.
+    /// The server rejected the login with this reason code.
     Refused(ReasonCode),
-    /// The server closed the connection without an answer: a fault of its own that will pass, or it is stopping.
+    /// The server closed the connection before it responded. It has a temporary failure or is shutting down.
     ClosedWithoutResponse,
-    /// The server did not answer in time.
+    /// The login did not complete within [`CONNECT_TIMEOUT`].
     TimedOut,
-    /// What answers is not this protocol.
+    /// The response violates the protocol, for example because another service listens on the port.
     Protocol(WireError),
-    /// The login cannot be put on the wire.
+    /// A field of the login exceeds a protocol limit.
     Login(EncodeError),
 }
 
@@ -41,15 +41,15 @@ impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ConnectError::Address(message) => f.write_str(message),
-            ConnectError::Unreachable(error) => write!(f, "no server can be reached: {error}"),
+            ConnectError::Unreachable(error) => write!(f, "failed to connect to the server: {error}"),
             ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
-                f.write_str("the server refused the login: wrong or missing token")
+                f.write_str("the server rejected the login: wrong or missing token")
             }
-            ConnectError::Refused(reason) => write!(f, "the server refused the login: {reason}"),
-            ConnectError::ClosedWithoutResponse => f.write_str("the server closed the connection without an answer"),
-            ConnectError::TimedOut => write!(f, "the server did not answer within {} s", CONNECT_TIMEOUT.as_secs()),
+            ConnectError::Refused(reason) => write!(f, "the server rejected the login: {reason}"),
+            ConnectError::ClosedWithoutResponse => f.write_str("the server closed the connection during login"),
+            ConnectError::TimedOut => write!(f, "login timed out after {} s", CONNECT_TIMEOUT.as_secs()),
             ConnectError::Protocol(error) => error.fmt(f),
-            ConnectError::Login(error) => write!(f, "the login does not fit the wire: {error}"),
+            ConnectError::Login(error) => write!(f, "failed to encode the login: {error}"),
         }
     }
 }
@@ -57,7 +57,7 @@ impl fmt::Display for ConnectError {
 impl std::error::Error for ConnectError {}
 
 impl ConnectError {
-    /// Whether the same login may succeed later.
+    /// Returns `true` if a later retry with the same login may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, ConnectError::Unreachable(_) | ConnectError::ClosedWithoutResponse | ConnectError::TimedOut)
@@ -73,12 +73,12 @@ impl From<StartError> for ConnectError {
     }
 }
 
-/// Why nothing more can be received.
+/// An error while receiving. The connection cannot be used afterward.
 #[derive(Debug)]
 pub enum RecvError {
-    /// The connection is gone.
+    /// The server closed the connection, or an I/O error occurred.
     Closed(io::Error),
-    /// The server broke the protocol.
+    /// The server violated the protocol.
     Protocol(WireError),
 }
 
@@ -88,7 +88,7 @@ impl fmt::Display for RecvError {
             RecvError::Closed(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
                 f.write_str("the server closed the connection")
             }
-            RecvError::Closed(error) => write!(f, "the connection broke: {error}"),
+            RecvError::Closed(error) => write!(f, "connection lost: {error}"),
             RecvError::Protocol(error) => error.fmt(f),
         }
     }
@@ -105,23 +105,25 @@ impl From<WireError> for RecvError {
     }
 }
 
-/// A logged-in connection.
+/// A logged-in connection that exposes every protocol event and does not reconnect.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
     wire: Wire,
     read_buffer: Box<[u8]>,
+    /// The `client_seq` that `send` used last.
     last_seq: u32,
     node: u64,
     encrypted: bool,
 }
 
 impl Connection {
-    /// Connects to `addr`, logs in and waits for the server's yes. `addr` is `host:port` or `tcp://host:port`, or
-    /// `ws://host:port` for a WebSocket.
+    /// Connects to `addr`, logs in and waits for the server's response. `addr` is `host:port` or `tcp://host:port` for
+    /// TCP, or `ws://host:port` for WebSocket.
     ///
     /// # Errors
-    /// There is no server, or it says no.
+    ///
+    /// Returns a [`ConnectError`] if the address is invalid, or if the server is unreachable or rejects the login.
     pub async fn open(addr: &str, login: &Login) -> Result<Connection, ConnectError> {
         let address: Address = addr.parse().map_err(ConnectError::Address)?;
         timeout(CONNECT_TIMEOUT, Connection::log_in(&address, login)).await.unwrap_or(Err(ConnectError::TimedOut))
@@ -139,35 +141,38 @@ impl Connection {
                 Ok(connection)
             }
             Ok(Event::Refused(reason) | Event::Disconnect { reason, .. }) => Err(ConnectError::Refused(reason)),
-            Ok(_) => unreachable!("the session opens before anything else"),
+            Ok(_) => unreachable!("a session reports no other event before the login result"),
             Err(RecvError::Closed(_)) => Err(ConnectError::ClosedWithoutResponse),
             Err(RecvError::Protocol(error)) => Err(ConnectError::Protocol(error)),
         }
     }
 
-    /// The negotiated version.
+    /// Returns the negotiated protocol version.
     #[must_use]
     pub fn version(&self) -> u8 {
         self.wire.session().version()
     }
 
-    /// Whether payloads are encrypted.
+    /// Returns `true` if payloads are encrypted in transit.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.encrypted
     }
 
-    /// The node that holds the connection; 0 below version 4.
+    /// Returns the ID of the node that accepted the connection, or 0 below protocol version 4.
     #[must_use]
     pub fn node(&self) -> u64 {
         self.node
     }
 
-    /// Queues a message to a person (a uid, type 1) or a group (type 2), and returns the client seq that its SENDACK
-    /// repeats. [`next`](Connection::next) and [`flush`](Connection::flush) write what is queued.
+    /// Queues a message to a user (channel type 1) or a group (channel type 2). Returns the `client_seq` that its
+    /// SENDACK will echo.
+    ///
+    /// Queued frames are written by [`next`](Connection::next) and [`flush`](Connection::flush).
     ///
     /// # Errors
-    /// A text or the payload is too long for the wire.
+    ///
+    /// Returns an [`EncodeError`] if a field or the payload exceeds a protocol limit.
     pub fn send(
         &mut self,
         to: &str,
@@ -188,36 +193,41 @@ impl Connection {
         Ok(client_seq)
     }
 
-    /// The same with everything chosen by the caller.
+    /// Queues a message with the caller's choice of `client_seq` and flags.
     ///
     /// # Errors
-    /// A text or the payload is too long for the wire.
+    ///
+    /// Returns an [`EncodeError`] if a field or the payload exceeds a protocol limit.
     pub fn queue(&mut self, message: &OutgoingMessage<'_>) -> Result<(), EncodeError> {
         self.wire.send(message)
     }
 
-    /// Queues the acknowledgement of a message; without it the server sends the message again.
+    /// Queues the acknowledgment of a received message. The server redelivers messages that are not acknowledged.
     ///
     /// # Errors
-    /// The sequence number does not fit the version, which no received one does.
+    ///
+    /// Fails if the message seq is too large for the protocol version. This cannot happen for a message that was
+    /// received on this connection.
     pub fn recv_ack(&mut self, recv: &Recv) -> Result<(), EncodeError> {
         self.wire.recv_ack(recv)
     }
 
-    /// Queues a ping, which [`Event::Pong`] answers. Servers take a client for dead that is silent for minutes.
+    /// Queues a ping. The response arrives as [`Event::Pong`]. Servers close connections that are idle for a few
+    /// minutes.
     pub fn ping(&mut self) {
         self.wire.ping();
     }
 
-    /// Queues bytes as they are, for whoever breaks the protocol on purpose.
+    /// Queues raw bytes without validation, for tests that violate the protocol on purpose.
     pub fn queue_raw(&mut self, bytes: &[u8]) {
         self.wire.queue_raw(bytes);
     }
 
-    /// Writes what is queued. A future that is dropped before its end has lost nothing.
+    /// Writes all queued frames to the socket. This method is cancel safe.
     ///
     /// # Errors
-    /// The connection is gone.
+    ///
+    /// Fails if the connection is lost.
     pub async fn flush(&mut self) -> io::Result<()> {
         while !self.wire.output_buffer().is_empty() {
             self.stream.write_buf(self.wire.output_buffer()).await?;
@@ -225,11 +235,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the next event, and writes meanwhile what is queued. A future that is dropped before its end has lost
-    /// nothing.
+    /// Waits for the next event, and writes queued frames while it waits. This method is cancel safe.
     ///
     /// # Errors
-    /// The connection is gone. Events received before that were returned before.
+    ///
+    /// Returns a [`RecvError`] if the connection is lost or the server violates the protocol. All events that arrived
+    /// before the error are returned first.
     pub async fn next(&mut self) -> Result<Event, RecvError> {
         loop {
             if let Some(event) = self.wire.poll()? {
@@ -241,7 +252,7 @@ impl Connection {
             let read = tokio::select! {
                 read = reader.read(&mut self.read_buffer) => read.map_err(RecvError::Closed)?,
                 written = writer.write_buf(out), if has_output => {
-                    // Why a connection broke is told by the read that follows.
+                    // Ignore the write error. A later read reports why the connection failed.
                     if written.is_err() {
                         out.clear();
                     }

@@ -1,6 +1,7 @@
-//! Session keys, and what is done with them: encrypting payloads and signing frames.
+//! Key exchange, payload encryption and frame signatures of the client protocol (wire-protocol 7).
 //!
-//! Client and server each send a public key, derive the same [`Keys`] from it, and forget them with the connection.
+//! The client and the server exchange X25519 public keys and derive the same [`Keys`], which are valid for one
+//! connection. Payloads are encrypted with AES-128-CBC.
 
 use std::fmt;
 
@@ -16,34 +17,34 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// Why no keys could be made from what the peer sent.
+/// An error while deriving session keys from the peer's public key and the salt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyError {
-    /// The peer's public key is not the base64 of 32 bytes.
+    /// The peer's public key is not 32 bytes in base64.
     PublicKey,
-    /// The peer's public key is a point of small order: the secret would be known to everyone.
+    /// The peer's public key is a low-order point, so the shared secret would be predictable.
     WeakKey,
-    /// The salt is not 16 bytes.
+    /// The salt is not 16 bytes long.
     Salt,
 }
 
 impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            KeyError::PublicKey => "the public key is not the base64 of 32 bytes",
-            KeyError::WeakKey => "the public key gives a shared secret of zeros",
-            KeyError::Salt => "the salt is not 16 characters",
+            KeyError::PublicKey => "the public key is not 32 bytes in base64",
+            KeyError::WeakKey => "the public key yields an all-zero shared secret",
+            KeyError::Salt => "the salt is not 16 bytes long",
         })
     }
 }
 
 impl std::error::Error for KeyError {}
 
-/// The payload is not base64 of whole, correctly padded cipher blocks.
+/// The error for a payload that is not valid base64, or not a whole number of correctly padded cipher blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecryptError;
 
-/// One side's secret and public key.
+/// The X25519 secret key and public key of one side of a connection.
 #[derive(Clone)]
 pub struct KeyPair {
     secret: StaticSecret,
@@ -57,7 +58,7 @@ impl fmt::Debug for KeyPair {
 }
 
 impl KeyPair {
-    /// The pair that belongs to `secret`: 32 random bytes, which a client uses for one connection only.
+    /// Creates a key pair from 32 random bytes. A client should use a new secret for each connection.
     #[must_use]
     pub fn new(secret: [u8; 32]) -> KeyPair {
         let secret = StaticSecret::from(secret);
@@ -65,16 +66,17 @@ impl KeyPair {
         KeyPair { secret, public }
     }
 
-    /// The public key in base64, as CONNECT and CONNACK carry it.
+    /// Returns the public key in base64, as it is sent in CONNECT and CONNACK.
     #[must_use]
     pub fn public(&self) -> &Text {
         &self.public
     }
 
-    /// The keys of a connection, from the peer's public key as it was sent, and the server's salt.
+    /// Derives the session keys from the peer's base64 public key and the server's salt (wire-protocol 7.1).
     ///
     /// # Errors
-    /// The peer's key or the salt is unusable.
+    ///
+    /// Returns a [`KeyError`] if the peer's key or the salt is invalid.
     pub fn derive_keys(&self, peer: &str, salt: &str) -> Result<Keys, KeyError> {
         let peer: [u8; 32] = STANDARD.decode(peer).ok().and_then(|k| k.try_into().ok()).ok_or(KeyError::PublicKey)?;
         let iv: [u8; 16] = salt.as_bytes().try_into().map_err(|_| KeyError::Salt)?;
@@ -83,12 +85,12 @@ impl KeyPair {
             return Err(KeyError::WeakKey);
         }
         let hex = hex_md5(STANDARD.encode(shared.as_bytes()).as_bytes());
-        let aes = Aes128::new_from_slice(&hex[..16]).expect("16 bytes");
+        let aes = Aes128::new_from_slice(&hex[..16]).expect("the slice has the AES-128 key length");
         Ok(Keys { aes, iv })
     }
 }
 
-/// The keys of one connection. Client and server derive the same.
+/// The AES key and initialization vector of one connection. The client and the server derive the same values.
 #[derive(Clone)]
 pub struct Keys {
     aes: Aes128,
@@ -102,7 +104,8 @@ impl fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// Base64 of the padded ciphertext: what a payload is on the wire.
+    /// Encrypts `plain` with PKCS#7 padding and returns the ciphertext in base64, which is the wire format of a
+    /// payload.
     #[must_use]
     pub fn encrypt(&self, plain: &[u8]) -> String {
         let mut blocks = Vec::with_capacity(plain.len() + 16);
@@ -110,10 +113,11 @@ impl Keys {
         STANDARD.encode(self.encrypt_in_place(&mut blocks))
     }
 
-    /// The inverse of [`encrypt`](Keys::encrypt); CR and LF in the text are tolerated.
+    /// Decrypts a base64 payload. Line breaks (CR and LF) are ignored.
     ///
     /// # Errors
-    /// The text was not made by [`encrypt`](Keys::encrypt) with these keys.
+    ///
+    /// Returns [`DecryptError`] if `text` is not valid base64, or the ciphertext has an invalid length or padding.
     pub fn decrypt(&self, text: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let is_line_break = |b: &u8| matches!(b, b'\r' | b'\n');
         let mut blocks = if text.iter().any(is_line_break) {
@@ -128,13 +132,13 @@ impl Keys {
         Ok(blocks)
     }
 
-    /// Puts `plain` into a SEND whose other members are complete: encrypted, and the whole signed.
+    /// Encrypts `plain` into the payload of `send` and signs the frame. All other fields must already be set.
     pub fn seal(&self, send: &mut Send, plain: &[u8]) {
         send.payload = self.encrypt(plain).into();
         send.msg_key = hex_text(self.send_signature(send));
     }
 
-    /// The signature of a SEND whose payload is as on the wire: 32 hexadecimal digits.
+    /// Returns the signature of a SEND as 32 hex digits (wire-protocol 7.3). The payload must already be encrypted.
     #[must_use]
     pub fn send_signature(&self, send: &Send) -> [u8; 32] {
         let (seq, kind) = (send.client_seq.to_string(), send.channel_type.to_string());
@@ -147,7 +151,7 @@ impl Keys {
         ])
     }
 
-    /// The same of a RECV.
+    /// Returns the signature of a RECV as 32 hex digits (wire-protocol 7.3). The payload must be the encrypted one.
     #[must_use]
     pub fn recv_signature(&self, recv: &Recv) -> [u8; 32] {
         let (id, seq) = (recv.message_id.to_string(), recv.message_seq.to_string());
@@ -164,13 +168,13 @@ impl Keys {
         ])
     }
 
-    /// Whether a RECV bears the right signature.
+    /// Returns `true` if the `msg_key` of `recv` matches its signature. Call this before decrypting the payload.
     #[must_use]
     pub fn has_valid_signature(&self, recv: &Recv) -> bool {
         recv.msg_key.as_bytes() == self.recv_signature(recv)
     }
 
-    /// The signature of what `parts` are together.
+    /// Concatenates and encrypts `parts`, and returns the hex MD5 digest of the base64 ciphertext.
     fn sign(&self, parts: &[&[u8]]) -> [u8; 32] {
         let len: usize = parts.iter().map(|p| p.len()).sum();
         let mut blocks = Vec::with_capacity(len + 16);
@@ -184,7 +188,7 @@ impl Keys {
         let len = plain.len();
         plain.resize(len + 16, 0);
         let encryptor = cbc::Encryptor::inner_iv_init(&self.aes, &self.iv.into());
-        encryptor.encrypt_padded_mut::<Pkcs7>(plain, len).expect("room for the padding")
+        encryptor.encrypt_padded_mut::<Pkcs7>(plain, len).expect("the buffer has space for the padding")
     }
 }
 
@@ -197,7 +201,7 @@ fn hex_md5(bytes: &[u8]) -> [u8; 32] {
     hex
 }
 
-/// A signature as the member of a frame.
+/// Converts a signature into the `msg_key` field of a frame.
 fn hex_text(hex: [u8; 32]) -> Text {
     Text::try_from(Bytes::copy_from_slice(&hex)).expect("hexadecimal digits are UTF-8")
 }

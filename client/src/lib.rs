@@ -1,6 +1,6 @@
-//! A client of WuKongIM servers.
+//! A client library for WuKongIM servers.
 //!
-//! Alice writes to Bob, and waits for an answer:
+//! This example logs in as `alice`, sends a message to `bob` and prints incoming messages:
 //!
 //! ```no_run
 //! use wukong_client::{Channel, Client, Login};
@@ -9,7 +9,7 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let (alice, mut inbox) = Client::connect("127.0.0.1:5100", Login::new("alice")).await?;
 //! let receipt = alice.send_text(&Channel::person("bob"), "are you there?").await?;
-//! println!("the server has it, as message {} of this conversation", receipt.message_seq);
+//! println!("stored with seq {}", receipt.message_seq);
 //!
 //! while let Some(message) = inbox.next_message().await {
 //!     println!("{}: {}", message.from, message.text().unwrap_or_default());
@@ -18,8 +18,9 @@
 //! # }
 //! ```
 //!
-//! When `say` returns a receipt, the message is durable and stored exactly once. If the connection breaks earlier, the
-//! client reconnects and resends the message with the same `client_msg_no`, which the server uses to detect duplicates.
+//! When `send_text` returns a receipt, the message is durable and stored exactly once. If the connection breaks
+//! earlier, the client reconnects and resends the message with the same `client_msg_no`, which the server uses to
+//! detect duplicates.
 //!
 //! # What to use
 //!

@@ -1,32 +1,34 @@
-//! Every size, count and time of the client.
+//! The timeouts and size limits of the client.
 
 use std::time::Duration;
 
-/// How long a login may take, from the first packet to the server's answer.
+/// The timeout for connecting and logging in, up to the server's response.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a connection says that it lives; servers drop the silent ones after minutes.
+/// The interval between keepalive pings. Servers close connections that are idle for a few minutes.
 pub const PING_INTERVAL: Duration = Duration::from_secs(60);
-/// A server that says nothing for so long after a ping is taken for gone. A large message on a slow uplink goes before the ping.
+/// The time to wait for any frame after a ping before the connection is considered lost. It allows for a large message
+/// that is queued ahead of the ping on a slow uplink.
 pub const PONG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first attempt to connect again is made at once, the second after this, each later one after twice the time.
+/// The delay before the second reconnect attempt. The first attempt is immediate, and the delay doubles after each
+/// later one.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(500);
-/// The longest time between two attempts to connect again.
+/// The maximum delay between reconnect attempts, before up to 25% of random jitter is added.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
-/// Messages without a result that a [`Client`](crate::Client) has under way; further ones wait.
+/// The maximum number of unacknowledged messages per [`Client`](crate::Client). Further sends wait.
 pub const UNACKED_SENDS_MAX: usize = 256;
-/// Notices that wait for the program; received messages beyond them are dropped, and [`Notice::Missed`](crate::Notice::Missed)
-/// says so.
+/// The maximum number of notifications that wait in an [`Inbox`](crate::Inbox). Further ones are dropped, which
+/// [`Notification::Missed`](crate::Notification::Missed) reports.
 pub const INBOX_MAX: usize = 4096;
-/// Messages that a client remembers, to notice repetitions.
+/// The number of recent message IDs that a client caches to detect duplicate deliveries.
 pub const DEDUP_IDS_MAX: usize = 4096;
 
-/// Bytes that are read from a socket at a time.
+/// The maximum number of bytes per socket read.
 pub(crate) const READ_BUFFER_BYTES: usize = 16 * 1024;
-/// The longest WebSocket message of a server: several frames of the protocol may share one.
+/// The maximum size of a received WebSocket message in bytes. One message may contain several protocol frames.
 pub(crate) const WEBSOCKET_MESSAGE_MAX: usize = 2 * 1024 * 1024;
 
-/// How long an answer of the HTTP API may pause.
+/// The maximum time to wait for the headers of an HTTP API response, and for each chunk of its body.
 pub const RESPONSE_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest answer of the HTTP API, in bytes; the largest page of messages is below.
+/// The maximum size of an HTTP API response body in bytes. The largest possible page of messages is smaller.
 pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;

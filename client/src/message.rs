@@ -1,4 +1,4 @@
-//! Where messages go, and what they are to a program.
+//! The application-level types for channels, outgoing messages and received messages.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -6,93 +6,97 @@ use wukong_proto::{Flags, Recv};
 
 use crate::sys;
 
-/// A conversation, as the user sees it who takes part in it.
+/// Identifies a channel from the point of view of one user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Channel {
-    /// The other person's uid, or the id of the group.
+    /// The ID of the group, or the other user's uid in a person channel.
     pub id: String,
-    /// 1 person, 2 group; the others are in the specification of the HTTP API, section 2.6.
+    /// The channel type: 1 person, 2 group. See section 2.6 of `docs/spec/http-api.md` for the other types.
     pub kind: u8,
 }
 
 impl Channel {
-    /// The conversation with a person.
+    /// Returns the person channel for a one-to-one chat with the user `uid`.
     #[must_use]
     pub fn person(uid: &str) -> Channel {
         Channel { id: uid.to_owned(), kind: 1 }
     }
 
-    /// A group.
+    /// Returns the channel of the group `id`.
     #[must_use]
     pub fn group(id: &str) -> Channel {
         Channel { id: id.to_owned(), kind: 2 }
     }
 }
 
-/// A message that is to be sent.
+/// A message to send.
 ///
-/// Its `client_msg_no` names it for ever: sent again with the same one, after a failure of any kind, it is stored once.
-/// A program that must not lose a message keeps the draft until it has the [`Receipt`].
+/// The server deduplicates messages by `client_msg_no`, without a time limit, so it is safe to resend a draft after any
+/// failure. An application that must not lose a message keeps the draft until it has the [`Receipt`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
-    /// Where it goes.
+    /// The destination channel.
     pub to: Channel,
-    /// Up to 700 KiB; what it means is between the clients.
+    /// The content, at most 700 KiB. The server does not interpret it.
     pub payload: Bytes,
-    /// Drawn by [`new`](Draft::new); another one may be set, of at most 255 bytes.
+    /// The idempotency key, at most 255 bytes. [`new`](Draft::new) generates a random one, which the caller may
+    /// replace.
     pub client_msg_no: String,
-    /// With the red dot, the message counts as unread. [`Flags::NO_PERSIST`] hands it to those who are there, and stores nothing.
+    /// The header flags. The default, [`Flags::RED_DOT`], makes the message count as unread. With
+    /// [`Flags::NO_PERSIST`], the message is delivered to online users but not stored.
     pub flags: Flags,
 }
 
 impl Draft {
-    /// A message with any payload.
+    /// Creates a draft with an arbitrary payload and a random `client_msg_no`.
     #[must_use]
     pub fn new(to: &Channel, payload: impl Into<Bytes>) -> Draft {
         Draft { to: to.clone(), payload: payload.into(), client_msg_no: sys::new_msg_no(), flags: Flags::RED_DOT }
     }
 
-    /// A text, written as the published SDKs write it.
+    /// Creates a draft of a text message in the format of the WuKongIM SDKs. See [`text_payload`].
     #[must_use]
     pub fn text(to: &Channel, text: &str) -> Draft {
         Draft::new(to, text_payload(text))
     }
 }
 
-/// The server has a message: it is on disk, has its place in the conversation, and is there once, whatever happens.
+/// The server's confirmation that it accepted a message. Unless the draft has [`Flags::NO_PERSIST`], the message is
+/// durable and stored exactly once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The server's name for the message.
+    /// The message ID that the server assigned.
     pub message_id: i64,
-    /// Its place in the conversation, from 1 on without gaps; 0 when it was not to be stored.
+    /// The message's sequence number in its channel, starting at 1 without gaps. 0 if the message is not stored.
     pub message_seq: u64,
-    /// That of the [`Draft`].
+    /// The `client_msg_no` of the [`Draft`].
     pub client_msg_no: String,
 }
 
 /// A message that was received, or read from the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// The conversation, as the receiver or reader sees it.
+    /// The channel from the point of view of the recipient or reader.
     pub channel: Channel,
-    /// The sender's uid; empty for the system.
+    /// The sender's uid. Empty for the system account.
     pub from: String,
-    /// The server's name for the message.
+    /// The message ID that the server assigned.
     pub message_id: i64,
-    /// Its place in the conversation, from 1 on without gaps; 0 if it was not stored.
+    /// The message's sequence number in its channel, starting at 1 without gaps. 0 if the message is not stored.
     pub message_seq: u64,
-    /// It is meant for the app, and is not in the history. Stored commands count seqs of their own.
+    /// Whether this is a command message, which is meant for the application and is not part of the history. Stored
+    /// commands have their own sequence numbers.
     pub is_command: bool,
-    /// The sender's name for the message.
+    /// The sender's idempotency key for the message.
     pub client_msg_no: String,
-    /// When it was stored, in seconds since 1970.
+    /// The time when the message was stored, in Unix seconds.
     pub timestamp: i64,
-    /// What was sent.
+    /// The unencrypted content of the message.
     pub payload: Bytes,
 }
 
 impl Message {
-    /// The text, if it is a text message of the published SDKs.
+    /// Returns the text, or `None` if the payload is not a text message in the format of the WuKongIM SDKs.
     #[must_use]
     pub fn text(&self) -> Option<String> {
         let payload: Value = serde_json::from_slice(&self.payload).ok()?;
@@ -115,21 +119,21 @@ impl From<&Recv> for Message {
     }
 }
 
-/// The whole text of a lane of a stream that has ended. Only who is connected at that moment is told of it.
+/// The complete text of a stream that has ended. Only clients that are connected at that moment receive it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamedText {
     /// The sender's uid.
     pub from: String,
-    /// Of the message that the stream belongs to.
+    /// The `client_msg_no` of the message that the stream belongs to.
     pub client_msg_no: String,
-    /// The lane; usually `main`.
+    /// The name of the lane, which is one of the message's independent streams. Usually `main`.
     pub event_key: String,
-    /// What was written.
+    /// The final text of the lane.
     pub text: String,
 }
 
 impl StreamedText {
-    /// From the data of an EVENT, if that ends a lane with a text.
+    /// Parses the data of an EVENT frame. Returns `None` unless the event ends a lane and has a text snapshot.
     pub(crate) fn from_event(data: &[u8]) -> Option<StreamedText> {
         let data: Value = serde_json::from_slice(data).ok()?;
         data["stream_status"].as_str().filter(|status| matches!(*status, "closed" | "error" | "cancelled"))?;
@@ -140,7 +144,7 @@ impl StreamedText {
     }
 }
 
-/// The payload of a text message, as the published SDKs write it: `{"type":1,"content":"hello"}`.
+/// Returns the payload of a text message in the format of the WuKongIM SDKs: `{"type":1,"content":"hello"}`.
 #[must_use]
 pub fn text_payload(text: &str) -> Bytes {
     json!({ "type": 1, "content": text }).to_string().into()

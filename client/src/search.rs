@@ -2,30 +2,30 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Where back ends search: the route of the reference's plugin.
+/// The HTTP route for message search. It is the same as that of upstream WuKongIM's search plugin.
 pub const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
-/// Messages per page when the request has no limit, or one above the maximum.
+/// The number of messages per page if the request has no limit, or a limit above the maximum.
 pub const PAGE_SIZE_DEFAULT: usize = 20;
 /// Matches are counted up to this number, or up to the first match after the requested page.
 pub const MATCH_COUNT_MAX: usize = 1_000;
 
-/// How the index does: the answer of `GET /search/status`.
+/// The state of the search index, as returned by `GET /search/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Older messages may not be found yet.
+    /// Whether the index is being rebuilt. If so, searches may not find older messages yet.
     pub rebuilding: bool,
-    /// Slots of which the index has, or is owed, every message.
+    /// The number of slots whose messages are all indexed or queued for indexing.
     pub slots_done: u16,
     /// The total number of slots.
     pub slots: u16,
-    /// In the index.
+    /// The number of messages in the index.
     pub messages: u64,
-    /// Of its files.
+    /// The total size of the index files in bytes.
     pub bytes: u64,
-    /// Messages that are owed to it, as far as the shards have them in mind.
+    /// The number of messages that wait to be indexed, counting only the backlog that the shards hold in memory.
     pub waiting: u64,
-    /// The disk may know of others.
+    /// Whether the backlog on disk may contain more messages than `waiting` counts.
     pub more_waiting: bool,
-    /// What holds it up; empty if nothing does.
+    /// The error that blocks indexing. Empty if there is none.
     pub error: String,
 }

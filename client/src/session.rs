@@ -1,15 +1,16 @@
-//! The protocol of one connection as a state machine: received bytes go in, [`Event`]s and bytes to be written come out.
+//! The client side of the binary protocol as a sans-IO state machine. It consumes received bytes, and produces
+//! [`Event`]s and bytes to send.
 //!
-//! It performs no IO, keeps no time and draws nothing: whoever has a socket, a clock and entropy drives it.
+//! The caller provides the socket, the current time and the random bytes.
 //!
 //! ```
 //! use bytes::BytesMut;
 //! use wukong_client::session::{Login, Session};
 //!
 //! let mut out = BytesMut::new();
-//! let secret = [7; 32]; // 32 random bytes
+//! let secret = [7; 32]; // Use 32 random bytes in real code.
 //! let session = Session::start(&Login::new("alice"), secret, 1_700_000_000_000, &mut out)?;
-//! // Write `out` to the socket, hand what arrives to `session.feed`, and ask `session.poll` what it was.
+//! // Write `out` to the socket, pass received bytes to `session.feed`, and get events from `session.poll`.
 //! assert!(!session.is_open() && !out.is_empty());
 //! # Ok::<(), wukong_proto::EncodeError>(())
 //! ```
@@ -24,96 +25,96 @@ use wukong_proto::{
 
 use crate::crypto::{KeyError, KeyPair, Keys};
 
-/// Who connects, and how.
+/// The credentials and options for a login.
 #[derive(Clone, Debug, Default)]
 pub struct Login {
-    /// The user.
+    /// The ID of the user who logs in.
     pub uid: String,
-    /// The token stored with POST /user/token; empty where the server asks for none.
+    /// The token that was registered with `POST /user/token`. May be empty if the server does not require tokens.
     pub token: String,
-    /// 0 app, 1 web, 2 PC.
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
-    /// Names this device; a second connection with the same name replaces the first.
+    /// Identifies the device. A new connection with the same ID replaces the previous one.
     pub device_id: String,
-    /// The protocol version to offer, 1 to [`wukong_proto::MAX_VERSION`].
+    /// The protocol version to request, from 1 to [`wukong_proto::MAX_VERSION`].
     pub version: u8,
 }
 
 impl Login {
-    /// A login of `uid` at the newest version, as an app, without a token.
+    /// Creates a login for `uid` with the newest protocol version, the device type app, and no token.
     #[must_use]
     pub fn new(uid: &str) -> Login {
         Login { uid: uid.to_owned(), version: wukong_proto::MAX_VERSION, ..Login::default() }
     }
 }
 
-/// A message to be sent.
+/// The fields of a SEND frame that the caller chooses.
 #[derive(Clone, Copy, Debug)]
 pub struct OutgoingMessage<'a> {
-    /// Repeated in the SENDACK.
+    /// A number that the SENDACK echoes, so that the caller can match it to this message.
     pub client_seq: u32,
-    /// Names the message for ever: sent again with the same one it is stored once.
+    /// The idempotency key. If a message is resent with the same key, the server stores it only once.
     pub client_msg_no: &'a Text,
-    /// For person channels the peer's uid.
+    /// The destination channel. In a person channel, this is the recipient's uid.
     pub channel_id: &'a Text,
-    /// 1 person, 2 group.
+    /// The channel type, such as 1 for a person channel or 2 for a group.
     pub channel_type: u8,
-    /// Red dot, sync once, no persist, and the mark of a resend.
+    /// The header flags, such as [`Flags::RED_DOT`].
     pub flags: Flags,
-    /// In clear.
+    /// The unencrypted content of the message.
     pub payload: &'a [u8],
 }
 
-/// What came from the server.
+/// An event that a [`Session`] produces for a frame from the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// CONNECT was accepted; messages may be sent.
+    /// The server accepted the login. Messages can now be sent.
     Open {
-        /// The negotiated version.
+        /// The negotiated protocol version.
         version: u8,
-        /// The node that holds the connection; 0 below version 4.
+        /// The ID of the node that accepted the connection, or 0 below protocol version 4.
         node: u64,
-        /// Whether payloads are encrypted.
+        /// Whether payloads are encrypted in transit.
         encrypted: bool,
     },
-    /// CONNECT was refused; the server closes.
+    /// The server rejected the login with this reason code, and will close the connection.
     Refused(ReasonCode),
-    /// The outcome of a SEND.
+    /// The result of a SEND.
     SendAck(SendAck),
-    /// A message, its signature verified and its payload in clear.
+    /// A received message. On an encrypted session, its signature is verified and its payload is decrypted.
     Recv(Recv),
-    /// The answer to a ping.
+    /// The response to a ping.
     Pong,
-    /// The server ends the session.
+    /// The server is ending the session.
     Disconnect {
-        /// 12 when kicked.
+        /// The reason code, such as [`ReasonCode::CONNECT_KICK`].
         reason: ReasonCode,
-        /// For humans; may be empty.
+        /// A human-readable explanation. May be empty.
         text: Text,
     },
-    /// SUBACK or EVENT.
+    /// A SUBACK or EVENT frame, which the session does not interpret.
     Other(Frame),
 }
 
-/// The server broke the protocol. The session is of no further use.
+/// A protocol violation by the server. The session cannot be used afterward.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// Bytes that are no frame.
+    /// The received bytes are not a valid frame.
     Malformed(Violation),
-    /// A frame that does not belong here.
+    /// A frame of this type is not allowed in the current state.
     Unexpected(FrameKind),
-    /// CONNACK carries no usable key or salt.
+    /// The public key or the salt in CONNACK is invalid.
     Keys(KeyError),
-    /// CONNACK announces a version higher than the one offered.
+    /// CONNACK selects this version, which is higher than the requested one.
     Version(u8),
-    /// The signature of a RECV does not match.
+    /// The signature of a RECV is invalid.
     BadSignature {
-        /// The message.
+        /// The ID of the affected message.
         message_id: i64,
     },
     /// The payload of a RECV cannot be decrypted.
     Undecryptable {
-        /// The message.
+        /// The ID of the affected message.
         message_id: i64,
     },
 }
@@ -122,18 +123,18 @@ impl fmt::Display for ProtocolError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ProtocolError::Malformed(violation) => {
-                write!(f, "the server sent bytes that are no frame: {violation}")
+                write!(f, "the server sent a malformed frame: {violation}")
             }
-            ProtocolError::Unexpected(kind) => write!(f, "the server sent {kind} where it has no place"),
-            ProtocolError::Keys(error) => write!(f, "the server's CONNACK is unusable: {error}"),
+            ProtocolError::Unexpected(kind) => write!(f, "the server sent an unexpected {kind} frame"),
+            ProtocolError::Keys(error) => write!(f, "the server sent an invalid CONNACK: {error}"),
             ProtocolError::Version(version) => {
-                write!(f, "the server chose version {version}, higher than the one offered")
+                write!(f, "the server selected protocol version {version}, which is higher than requested")
             }
             ProtocolError::BadSignature { message_id } => {
-                write!(f, "the signature of message {message_id} does not match")
+                write!(f, "message {message_id} has an invalid signature")
             }
             ProtocolError::Undecryptable { message_id } => {
-                write!(f, "the payload of message {message_id} cannot be decrypted")
+                write!(f, "failed to decrypt the payload of message {message_id}")
             }
         }
     }
@@ -149,28 +150,32 @@ enum State {
     Failed(ProtocolError),
 }
 
-/// A client's side of one connection.
+/// The client's protocol state for one connection.
 #[derive(Clone, Debug)]
 pub struct Session {
     state: State,
     key_pair: KeyPair,
+    /// The session keys. `None` before CONNACK, or if the server does not encrypt payloads.
     keys: Option<Keys>,
     decoder: Decoder,
 }
 
 impl Session {
-    /// Begins a session: appends CONNECT to `out`. `secret` is 32 random bytes, used for this session only.
+    /// Starts a session and appends its CONNECT frame to `out`. `secret` must be 32 random bytes that no other session
+    /// uses. `now_ms` is the current time in Unix milliseconds.
     ///
     /// # Errors
-    /// A field of `login` is too long for the wire.
+    ///
+    /// Returns an [`EncodeError`] if a field of `login` exceeds a protocol limit.
     pub fn start(login: &Login, secret: [u8; 32], now_ms: i64, out: &mut BytesMut) -> Result<Session, EncodeError> {
         Session::start_with(login, KeyPair::new(secret), now_ms, out)
     }
 
-    /// The same with a key pair that is there already.
+    /// Starts a session like [`start`](Session::start), but with an existing key pair.
     ///
     /// # Errors
-    /// A field of `login` is too long for the wire.
+    ///
+    /// Returns an [`EncodeError`] if a field of `login` exceeds a protocol limit.
     pub fn start_with(
         login: &Login,
         key_pair: KeyPair,
@@ -191,15 +196,16 @@ impl Session {
         Ok(Session { state: State::Connecting, key_pair, keys: None, decoder: Decoder::new(login.version) })
     }
 
-    /// Hands in received bytes.
+    /// Buffers received bytes. Call [`poll`](Session::poll) to get the resulting events.
     pub fn feed(&mut self, bytes: Bytes) {
         self.decoder.feed(bytes);
     }
 
-    /// The next event; none if more bytes are needed.
+    /// Returns the next event, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The server broke the protocol; every later call says so again.
+    ///
+    /// Returns a [`ProtocolError`] if the server violated the protocol. All later calls return the same error.
     pub fn poll(&mut self) -> Result<Option<Event>, ProtocolError> {
         if let State::Failed(error) = &self.state {
             return Err(error.clone());
@@ -215,10 +221,12 @@ impl Session {
         result
     }
 
-    /// In place of [`feed`](Session::feed) and [`poll`](Session::poll), for whoever has decoded the frame already.
+    /// Processes a frame that the caller has already decoded. This is an alternative to [`feed`](Session::feed) and
+    /// [`poll`](Session::poll).
     ///
     /// # Errors
-    /// The server broke the protocol.
+    ///
+    /// Returns a [`ProtocolError`] if the frame violates the protocol.
     pub fn on_frame(&mut self, frame: Frame) -> Result<Event, ProtocolError> {
         match (frame, &self.state) {
             (Frame::ConnAck(ack), State::Connecting) => self.on_conn_ack(&ack),
@@ -250,7 +258,7 @@ impl Session {
     }
 
     fn on_recv(&mut self, mut recv: Recv) -> Result<Event, ProtocolError> {
-        // A server that honours NoEncrypt in RECV says so in the setting and leaves the signature empty.
+        // A server that supports NoEncrypt in RECV sets that bit and leaves the signature empty.
         let is_plaintext = recv.setting.no_encrypt() && recv.msg_key.is_empty();
         if let (Some(keys), false) = (&self.keys, is_plaintext) {
             if !keys.has_valid_signature(&recv) {
@@ -262,22 +270,24 @@ impl Session {
         Ok(Event::Recv(recv))
     }
 
-    /// Whether messages may be sent.
+    /// Returns `true` if the login succeeded and messages can be sent.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.state == State::Open
     }
 
-    /// The version in use.
+    /// Returns the negotiated protocol version, or the requested one before CONNACK.
     #[must_use]
     pub fn version(&self) -> u8 {
         self.decoder.version()
     }
 
-    /// Appends a SEND to `out`, encrypted and signed where the session has keys. To be called once the session is open.
+    /// Appends a SEND frame to `out`. The frame is encrypted and signed if the session has keys. Call this only when
+    /// the session is open.
     ///
     /// # Errors
-    /// A text or the payload is too long for the wire; nothing was appended.
+    ///
+    /// Returns an [`EncodeError`] and leaves `out` unchanged if a field or the payload exceeds a protocol limit.
     pub fn send(&self, message: &OutgoingMessage<'_>, out: &mut BytesMut) -> Result<(), EncodeError> {
         let frame = Send {
             flags: message.flags,
@@ -291,10 +301,12 @@ impl Session {
         self.send_frame(frame, message.payload, out)
     }
 
-    /// The same for a SEND with more than [`Outgoing`] says, such as a lifetime. `payload`, in clear, takes the place of the frame's.
+    /// Appends a SEND frame like [`send`](Session::send), but allows fields that [`OutgoingMessage`] lacks, such as
+    /// `expire`. The unencrypted `payload` replaces `frame.payload`.
     ///
     /// # Errors
-    /// A text or the payload is too long for the wire; nothing was appended.
+    ///
+    /// Returns an [`EncodeError`] and leaves `out` unchanged if a field or the payload exceeds a protocol limit.
     pub fn send_frame(&self, mut frame: Send, payload: &[u8], out: &mut BytesMut) -> Result<(), EncodeError> {
         if let Some(keys) = &self.keys {
             keys.seal(&mut frame, payload);
@@ -304,10 +316,12 @@ impl Session {
         encode_send(&frame, self.version(), out)
     }
 
-    /// Appends the RECVACK of `recv` to `out`, with the flags that the published SDK repeats.
+    /// Appends the RECVACK for `recv` to `out`. Like the WuKongIM SDK, it copies all flags of the RECV except DUP.
     ///
     /// # Errors
-    /// The sequence number does not fit the version, which no received one does.
+    ///
+    /// Fails if the message seq is too large for the protocol version. This cannot happen for a message that this
+    /// session received.
     pub fn recv_ack(&self, recv: &Recv, out: &mut BytesMut) -> Result<(), EncodeError> {
         let flags = recv.flags.without(Flags::DUP);
         let ack = RecvAck { flags, message_id: recv.message_id, message_seq: recv.message_seq };

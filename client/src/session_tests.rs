@@ -1,4 +1,5 @@
-//! The session against the vectors of the specification and against a server's half made of the same parts.
+//! Tests of `Session` against the spec's test vectors, and against a server side that is built from the same codec and
+//! keys.
 
 use serde_json::Value;
 use wukong_proto::{decode_one, encode, encode_conn_ack, encode_recv};
@@ -9,7 +10,7 @@ const SALT: &str = "A1b2C3d4E5f6G7h8";
 
 fn vectors() -> Value {
     let text = include_str!("../../proto/tests/vectors/wire-vectors.json");
-    serde_json::from_str(text).expect("the vectors are JSON")
+    serde_json::from_str(text).expect("the vector file must be valid JSON")
 }
 
 fn unhex(text: &str) -> Vec<u8> {
@@ -20,13 +21,14 @@ fn secret(text: &Value) -> [u8; 32] {
     unhex(text.as_str().unwrap()).try_into().unwrap()
 }
 
+/// Opens a session with the key exchange from the test vectors. Returns it together with the server's keys.
 fn open_session(version: u8) -> (Session, Keys) {
     let vectors = vectors();
     let exchange = &vectors["key_exchange"];
     let mut out = BytesMut::new();
     let login = Login { version, ..Login::new("u1") };
     let mut session = Session::start(&login, secret(&exchange["clientPrivHex"]), 0, &mut out).unwrap();
-    let Ok(Some((Frame::Connect(connect), _))) = decode_one(&out.freeze(), 0) else { panic!("no CONNECT") };
+    let Ok(Some((Frame::Connect(connect), _))) = decode_one(&out.freeze(), 0) else { panic!("expected a CONNECT") };
     assert_eq!(connect.client_key, *exchange["clientKey"].as_str().unwrap());
     let server = KeyPair::new(secret(&exchange["serverPrivHex"]));
     let keys = server.derive_keys(&connect.client_key, SALT).unwrap();
@@ -66,7 +68,7 @@ fn session_matches_all_encrypted_vectors() {
         match decode_one(&wire, version).unwrap().unwrap().0 {
             Frame::Send(send) => {
                 assert_eq!(keys.send_signature(&send), send.msg_key.as_bytes(), "{name}");
-                // Only what this client can express.
+                // `OutgoingMessage` has no setting or expire field, so other vectors cannot be reproduced.
                 if send.setting == Setting::default() && send.expire == 0 {
                     let outgoing = OutgoingMessage {
                         client_seq: send.client_seq,
@@ -93,7 +95,7 @@ fn session_matches_all_encrypted_vectors() {
         }
         checked += 1;
     }
-    assert!(checked >= 10, "only {checked} vectors have a crypto member");
+    assert!(checked >= 10, "expected at least 10 vectors with a crypto field, found {checked}");
 }
 
 #[test]
@@ -153,7 +155,7 @@ fn session_without_keys_uses_plaintext() {
     };
     let mut out = BytesMut::new();
     session.send(&outgoing, &mut out).unwrap();
-    let Frame::Send(send) = decode_one(&out.freeze(), 6).unwrap().unwrap().0 else { panic!("no SEND") };
+    let Frame::Send(send) = decode_one(&out.freeze(), 6).unwrap().unwrap().0 else { panic!("expected a SEND") };
     assert!(send.payload == "clear" && send.msg_key.is_empty());
 
     let recv = Recv { payload: Bytes::from_static(b"clear"), ..Recv::default() };

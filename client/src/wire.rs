@@ -1,5 +1,6 @@
-//! A [`Session`] over TCP or WebSocket, without IO: what a socket received goes in, events and what it has to write
-//! come out.
+//! Combines a [`Session`] with its transport, TCP or WebSocket, without performing I/O.
+//!
+//! A [`Wire`] consumes the bytes that a socket received, and produces events and bytes to write.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -10,21 +11,21 @@ use wukong_proto::{EncodeError, Recv};
 use crate::session::{Event, Login, OutgoingMessage, ProtocolError, Session};
 use crate::ws::{WebSocket, WsError};
 
-/// How the frames of the protocol travel.
+/// The transport that carries the protocol frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// One after the other on the stream.
+    /// Frames are written directly to the TCP stream.
     Tcp,
-    /// In the binary messages of a WebSocket.
+    /// Frames are sent in binary WebSocket messages.
     WebSocket,
 }
 
-/// Why a connection is of no further use, apart from its socket.
+/// A fatal connection error other than a socket error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireError {
-    /// The server broke the protocol.
+    /// The server violated the chat protocol.
     Protocol(ProtocolError),
-    /// The WebSocket ended, or never was one.
+    /// The WebSocket was closed, or its handshake or framing failed.
     WebSocket(WsError),
 }
 
@@ -51,19 +52,19 @@ impl From<WsError> for WireError {
     }
 }
 
-/// Why a connection cannot begin.
+/// An error from [`Wire::start`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartError {
-    /// A member of the login is too long for the wire.
+    /// A field of the login exceeds a protocol limit.
     Login(EncodeError),
-    /// The address cannot stand in a request.
+    /// The address is not valid in a WebSocket upgrade request.
     Address(WsError),
 }
 
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StartError::Login(error) => write!(f, "the login does not fit the wire: {error}"),
+            StartError::Login(error) => write!(f, "failed to encode the login: {error}"),
             StartError::Address(error) => error.fmt(f),
         }
     }
@@ -71,20 +72,26 @@ impl fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-/// The client's side of one connection.
+/// The sans-IO client side of one connection, including its transport framing.
 #[derive(Debug)]
 pub struct Wire {
     session: Session,
+    /// The WebSocket layer, or `None` for plain TCP.
     socket: Option<WebSocket>,
+    /// The encoded frames. With TCP this is the output buffer. With WebSocket, frames are moved to `socket`
+    /// immediately.
     out: BytesMut,
 }
 
 impl Wire {
-    /// Begins to log in: what has to be written is in [`out`](Wire::out). `host` is the `host:port` that was connected
-    /// to, `secret` 32 random bytes, `now_ms` the time since 1970.
+    /// Starts the login. The caller must then write [`output_buffer`](Wire::output_buffer) to the socket.
+    ///
+    /// `host` is the `host:port` of the server, `secret` is 32 random bytes, and `now_ms` is the current time in Unix
+    /// milliseconds.
     ///
     /// # Errors
-    /// The login or the address is impossible.
+    ///
+    /// Returns a [`StartError`] if `login` or `host` is invalid.
     pub fn start(
         transport: Transport,
         host: &str,
@@ -105,18 +112,18 @@ impl Wire {
         Ok(Wire { session, socket, out })
     }
 
-    /// The session: whether it is open, and which version it has.
+    /// Returns the session, to query its state and protocol version.
     #[must_use]
     pub fn session(&self) -> &Session {
         &self.session
     }
 
-    /// What is to be written to the socket; take it away as it is written.
+    /// Returns the bytes to write to the socket. The caller must remove the bytes that it has written.
     pub fn output_buffer(&mut self) -> &mut BytesMut {
         self.socket.as_mut().map_or(&mut self.out, WebSocket::output_buffer)
     }
 
-    /// Hands in received bytes.
+    /// Buffers received bytes. Call [`poll`](Wire::poll) to get the resulting events.
     pub fn feed(&mut self, bytes: &[u8]) {
         match &mut self.socket {
             None => self.session.feed(Bytes::copy_from_slice(bytes)),
@@ -124,10 +131,11 @@ impl Wire {
         }
     }
 
-    /// The next event; none if more bytes are needed.
+    /// Returns the next event, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The connection is of no further use.
+    ///
+    /// Returns a [`WireError`] if the connection can no longer be used.
     pub fn poll(&mut self) -> Result<Option<Event>, WireError> {
         loop {
             if let Some(event) = self.session.poll()? {
@@ -140,23 +148,26 @@ impl Wire {
         }
     }
 
-    /// Queues a SEND. To be called once the session is open.
+    /// Queues a SEND frame. Call this only when the session is open.
     ///
     /// # Errors
-    /// A text or the payload is too long for the wire; nothing was queued.
+    ///
+    /// Returns an [`EncodeError`] and queues nothing if a field or the payload exceeds a protocol limit.
     pub fn send(&mut self, message: &OutgoingMessage<'_>) -> Result<(), EncodeError> {
         self.queue(|session, out| session.send(message, out))
     }
 
-    /// Queues the RECVACK of `recv`.
+    /// Queues the RECVACK for `recv`.
     ///
     /// # Errors
-    /// The sequence number does not fit the version, which no received one does.
+    ///
+    /// Fails if the message seq is too large for the protocol version. This cannot happen for a message that was
+    /// received on this connection.
     pub fn recv_ack(&mut self, recv: &Recv) -> Result<(), EncodeError> {
         self.queue(|session, out| session.recv_ack(recv, out))
     }
 
-    /// Queues a PING, which a [`Event::Pong`] answers.
+    /// Queues a PING frame. The response arrives as [`Event::Pong`].
     pub fn ping(&mut self) {
         let Ok(()) = self.queue(|session, out| {
             session.ping(out);
@@ -164,7 +175,7 @@ impl Wire {
         });
     }
 
-    /// Queues bytes of the caller, whatever they are.
+    /// Queues raw bytes in place of a frame, without validation.
     pub fn queue_raw(&mut self, bytes: &[u8]) {
         let Ok(()) = self.queue(|_, out| {
             out.extend_from_slice(bytes);
@@ -172,6 +183,7 @@ impl Wire {
         });
     }
 
+    /// Calls `write` to encode a frame, and wraps the result in a WebSocket message if the transport requires it.
     fn queue<E>(&mut self, write: impl FnOnce(&Session, &mut BytesMut) -> Result<(), E>) -> Result<(), E> {
         write(&self.session, &mut self.out)?;
         if let Some(socket) = &mut self.socket {

@@ -1,4 +1,7 @@
-//! The task behind a [`Client`](crate::Client): it has the connection, and makes a new one when it must.
+//! The background task of a [`Client`](crate::Client).
+//!
+//! The task owns the connection. It sends pings, reconnects with exponential backoff, resends unacknowledged messages
+//! and filters duplicate deliveries.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,34 +19,36 @@ use crate::message::{Draft, Receipt, StreamedText};
 use crate::session::{Event, Login, OutgoingMessage};
 use crate::sys::random;
 
-/// Somebody who waits for the fate of a message, and the place that it takes.
+/// A caller that waits for the result of a send, and the permit that counts the message toward `UNACKED_SENDS_MAX`.
 #[derive(Debug)]
 pub(crate) struct SendWaiter {
     pub result_tx: oneshot::Sender<Result<Receipt, SendError>>,
     pub _permit: OwnedSemaphorePermit,
 }
 
+/// A request from the `Client` or the `Inbox` to the worker.
 #[derive(Debug)]
 pub(crate) enum Command {
     Send(Draft, SendWaiter),
-    /// The program is done with this message.
+    /// Acknowledges a message that the application has processed.
     Ack(Recv),
 }
 
-/// A notice, and what is to be acknowledged once the program is done with it.
+/// A notification in the inbox.
 #[derive(Debug)]
 pub(crate) struct InboxItem {
     pub notification: Notification,
+    /// The message to acknowledge after the application has processed the notification, if any.
     pub recv: Option<Recv>,
 }
 
-/// Why a connection is over.
+/// The reason why a connection ended.
 enum CloseReason {
-    /// It broke.
+    /// The connection failed or timed out, so the worker reconnects.
     Lost(String),
-    /// The server wants no other.
+    /// The server ended the session or rejected the login, so the worker stops.
     Ended(EndReason),
-    /// The program has dropped both halves.
+    /// The application dropped the `Inbox` and all clones of the `Client`.
     Dropped,
 }
 
@@ -53,10 +58,12 @@ pub(crate) struct Worker {
     commands: mpsc::UnboundedReceiver<Command>,
     inbox: mpsc::Sender<InboxItem>,
     shared: Arc<SharedState>,
-    /// By client seq, so in the order in which they were sent.
+    /// The messages that wait for a SENDACK, keyed by `client_seq` and therefore in send order.
     unacked: BTreeMap<u32, (Draft, SendWaiter)>,
+    /// The `client_seq` of the most recent message.
     last_seq: u32,
     dedup: DedupCache,
+    /// The delay before the next reconnect attempt. It is reset after a connection lasts longer than `BACKOFF_MAX`.
     backoff: Duration,
 }
 
@@ -100,14 +107,15 @@ impl Worker {
                 }
             }
             if let CloseReason::Ended(end_reason) = close_reason {
-                // Before the channels close, so that whoever sees them closed finds the reason.
+                // Set the reason before the channels close, so that a task that sees a closed channel can read it.
                 let _ = self.shared.end_reason.set(end_reason);
             }
             return;
         }
     }
 
-    /// Serves both ends until the connection is over.
+    /// Resends the unacknowledged messages, then handles server events and application commands until the connection
+    /// ends.
     async fn serve(&mut self, connection: &mut Connection) -> CloseReason {
         let seqs: Vec<u32> = self.unacked.keys().copied().collect();
         seqs.into_iter().for_each(|seq| self.send_unacked(seq, connection));
@@ -116,7 +124,7 @@ impl Worker {
         loop {
             tokio::select! {
                 event = connection.next() => {
-                    // Whatever comes shows that it lives: the answer to the ping may be behind much else.
+                    // Any frame shows that the server is alive. The pong may be queued behind many other frames.
                     pong_deadline = None;
                     match event {
                         Ok(Event::SendAck(ack)) => self.on_ack(ack),
@@ -131,19 +139,20 @@ impl Worker {
                 }
                 command = self.commands.recv() => {
                     let Some(command) = command else {
-                        // The last acknowledgements; a server that takes no more can do without.
+                        // Flush the remaining acknowledgments, but do not wait indefinitely for the server to read
+                        // them.
                         let _ = timeout(PONG_TIMEOUT, connection.flush()).await;
                         return CloseReason::Dropped;
                     };
                     self.on_command(command, Some(connection));
-                    // What else was said meanwhile shares the write.
+                    // Batch all other pending commands into the same write.
                     while let Ok(command) = self.commands.try_recv() {
                         self.on_command(command, Some(connection));
                     }
                 }
                 () = sleep_until(pong_deadline.unwrap_or(ping_at)) => {
                     if pong_deadline.is_some() {
-                        return CloseReason::Lost("it does not answer".to_owned());
+                        return CloseReason::Lost("no response to ping".to_owned());
                     }
                     connection.ping();
                     let now = Instant::now();
@@ -153,7 +162,8 @@ impl Worker {
         }
     }
 
-    /// Tries until the server is back, and takes what is to be sent meanwhile.
+    /// Reconnects with exponential backoff until it succeeds or fails permanently. Commands are accepted while it waits
+    /// between attempts.
     async fn reconnect(&mut self) -> Result<Connection, CloseReason> {
         loop {
             let wait = sleep(self.backoff);
@@ -165,12 +175,12 @@ impl Worker {
                 }
             }
             let base = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-            // Not everybody who was there comes back at the same instant.
+            // Add up to 25% jitter, so that clients do not all reconnect at the same time.
             self.backoff = base + base / 4 * u32::from(random::<1>()[0]) / 255;
             match Connection::open(&self.addr, &self.login).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) if error.is_transient() => {}
-                // There was a server at this address: something answers in its place until it is back, such as a proxy.
+                // This address worked before, so a proxy is probably responding while the server is down.
                 Err(ConnectError::Protocol(_)) => {}
                 Err(error) => return Err(CloseReason::Ended(EndReason::Refused(Arc::new(error)))),
             }
@@ -195,7 +205,7 @@ impl Worker {
         }
     }
 
-    /// Sends an unconfirmed message on this connection.
+    /// Queues an unacknowledged message on `connection`. If the message cannot be encoded, this fails its send instead.
     fn send_unacked(&mut self, client_seq: u32, connection: &mut Connection) {
         let Some((draft, _)) = self.unacked.get(&client_seq) else { return };
         if let Err(error) = queue(draft, client_seq, connection)
@@ -216,7 +226,7 @@ impl Worker {
             ReasonCode::SYSTEM_ERROR => Err(SendError::Unknown(Box::new(draft))),
             reason => Err(SendError::Refused(reason)),
         };
-        // Whoever waited may have gone.
+        // The caller may have dropped its future.
         let _ = waiter.result_tx.send(result);
     }
 
@@ -230,7 +240,7 @@ impl Worker {
         match self.dedup.status(recv.message_id) {
             DedupStatus::Pending => {}
             DedupStatus::Processed => acknowledge(recv, connection),
-            // The program wants no messages.
+            // The application dropped the inbox, so the message is discarded.
             DedupStatus::New if self.inbox.is_closed() => acknowledge(recv, connection),
             DedupStatus::New => {
                 let ack = Recv {
@@ -246,7 +256,8 @@ impl Worker {
         }
     }
 
-    /// False: nobody will hear of it.
+    /// Queues a notification for the application. Returns `false` if it was dropped because the inbox is full or
+    /// closed.
     fn notify(&mut self, notification: Notification, recv: Option<Recv>) -> bool {
         let queued = self.inbox.try_send(InboxItem { notification, recv }).is_ok();
         if !queued {
@@ -268,20 +279,26 @@ fn queue(draft: &Draft, client_seq: u32, connection: &mut Connection) -> Result<
 }
 
 fn acknowledge(recv: &Recv, connection: &mut Connection) {
-    // What was received fits the version that it was received with; after a change of version it is sent again.
+    // Encoding can fail only if the protocol version changed since the message was received. The server then redelivers
+    // the message.
     let _ = connection.recv_ack(recv);
 }
 
-/// The latest messages, by id, and whether the program is done with them.
+/// The IDs of the most recently received messages, used to detect redeliveries.
 #[derive(Default)]
 struct DedupCache {
+    /// Whether the application has processed each message.
     processed: HashMap<i64, bool>,
+    /// The IDs in arrival order, for evicting the oldest.
     order: VecDeque<i64>,
 }
 
 enum DedupStatus {
+    /// The message is not in the cache.
     New,
+    /// The message was put in the inbox, but the application has not finished processing it.
     Pending,
+    /// The application has processed the message, so a redelivery only needs another RECVACK.
     Processed,
 }
 

@@ -1,4 +1,4 @@
-//! The client's side of a WebSocket without IO: tungstenite over two buffers in memory.
+//! A sans-IO WebSocket client, which runs tungstenite over two in-memory buffers.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -13,15 +13,17 @@ use tungstenite::{Error, Message};
 
 use crate::limits::WEBSOCKET_MESSAGE_MAX;
 
-/// What a socket holds between two looks at it is small; with thousands of connections its buffers are not.
+/// The size of tungstenite's read buffer. Reads are usually small, and large buffers would add up over thousands of
+/// connections.
 const READ_BUFFER_BYTES: usize = 4096;
 
-/// Why a WebSocket is of no further use.
+/// A fatal WebSocket error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WsError {
-    /// The server closed, with this code (1005 if it gave none).
+    /// The server closed the WebSocket with this close code. The code is 1005 if the server gave none, and 1006 if it
+    /// sent no close frame.
     Closed(u16),
-    /// What answers is no WebSocket server, or broke the protocol; the text says how.
+    /// The handshake failed, or the server violated the WebSocket protocol. The message gives the details.
     Protocol(String),
 }
 
@@ -29,7 +31,7 @@ impl fmt::Display for WsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WsError::Closed(code) => write!(f, "the server closed the WebSocket with code {code}"),
-            WsError::Protocol(message) => write!(f, "no WebSocket server, or a broken one: {message}"),
+            WsError::Protocol(message) => write!(f, "WebSocket protocol error: {message}"),
         }
     }
 }
@@ -40,16 +42,18 @@ impl From<Error> for WsError {
     fn from(error: Error) -> WsError {
         match error {
             Error::ConnectionClosed | Error::AlreadyClosed => WsError::Closed(1005),
-            Error::Http(response) => WsError::Protocol(format!("it answered '{}'", response.status())),
+            Error::Http(response) => WsError::Protocol(format!("upgrade rejected with status '{}'", response.status())),
             other => WsError::Protocol(other.to_string()),
         }
     }
 }
 
-/// What was received and not looked at, and what is to be written.
+/// The in-memory stream that tungstenite reads from and writes to.
 #[derive(Debug, Default)]
 struct Pipe {
+    /// Bytes from the socket that tungstenite has not read yet.
     received: BytesMut,
+    /// Bytes from tungstenite that the caller has not written to the socket yet.
     out: BytesMut,
 }
 
@@ -76,13 +80,14 @@ impl Write for Pipe {
 }
 
 enum State {
-    /// The upgrade is under way; these messages wait for its end.
+    /// The upgrade handshake is in progress. The messages are sent when it completes.
     Opening(Box<MidHandshake<ClientHandshake<Pipe>>>, Vec<Message>),
     Open(Box<tungstenite::WebSocket<Pipe>>),
+    /// The WebSocket has failed or was closed. The buffer holds output that is still to be written.
     Failed(WsError, BytesMut),
 }
 
-/// A WebSocket: received bytes go in, payloads and bytes to be written come out.
+/// A sans-IO WebSocket client. It consumes received bytes, and produces message payloads and bytes to write.
 pub struct WebSocket {
     state: State,
 }
@@ -98,10 +103,12 @@ impl fmt::Debug for WebSocket {
 }
 
 impl WebSocket {
-    /// Begins a WebSocket to `host` (`host:port`): the upgrade request is in [`out`](WebSocket::out).
+    /// Starts a WebSocket handshake with `host` (`host:port`). The upgrade request is placed in
+    /// [`output_buffer`](WebSocket::output_buffer).
     ///
     /// # Errors
-    /// `host` cannot stand in an address.
+    ///
+    /// Fails if `host` is not valid in a URL.
     pub fn open(host: &str) -> Result<WebSocket, WsError> {
         let request = format!("ws://{host}/").into_client_request()?;
         let config = WebSocketConfig::default()
@@ -115,13 +122,13 @@ impl WebSocket {
         Ok(socket)
     }
 
-    /// Whether the server has answered the upgrade.
+    /// Returns `true` if the handshake has completed and the WebSocket has not failed since.
     #[must_use]
     pub fn is_open(&self) -> bool {
         matches!(self.state, State::Open(_))
     }
 
-    /// What is to be written to the socket; take it away as it is written.
+    /// Returns the bytes to write to the socket. The caller must remove the bytes that it has written.
     pub fn output_buffer(&mut self) -> &mut BytesMut {
         match &mut self.state {
             State::Opening(handshake, _) => &mut handshake.get_mut().get_mut().out,
@@ -130,7 +137,7 @@ impl WebSocket {
         }
     }
 
-    /// Hands in received bytes.
+    /// Buffers received bytes. Call [`poll`](WebSocket::poll) to get the resulting messages.
     pub fn feed(&mut self, bytes: &[u8]) {
         match &mut self.state {
             State::Opening(handshake, _) => handshake.get_mut().get_mut().received.extend_from_slice(bytes),
@@ -139,7 +146,7 @@ impl WebSocket {
         }
     }
 
-    /// Writes `payload` as one binary message; before the socket is open it waits.
+    /// Sends `payload` as one binary message. During the handshake, the message is queued.
     pub fn write(&mut self, payload: Bytes) {
         self.send(Message::Binary(payload));
     }
@@ -156,10 +163,11 @@ impl WebSocket {
         }
     }
 
-    /// The payload of the next message, text or binary; none if more bytes are needed.
+    /// Returns the payload of the next text or binary message, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The connection is of no further use; every later call says so again.
+    ///
+    /// Returns a [`WsError`] if the WebSocket was closed or has failed. All later calls return the same error.
     pub fn poll(&mut self) -> Result<Option<Bytes>, WsError> {
         self.advance_handshake();
         loop {
@@ -170,7 +178,7 @@ impl WebSocket {
             };
             match read {
                 Ok(message @ (Message::Binary(_) | Message::Text(_))) => return Ok(Some(message.into_data())),
-                // Pings are answered with the next read.
+                // tungstenite responds to a ping during the next read.
                 Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {}
                 Ok(Message::Close(frame)) => self.close(frame.map_or(1005, |frame| frame.code.into())),
                 Err(Error::Io(e)) if e.kind() == io::ErrorKind::WouldBlock => return Ok(None),
@@ -179,7 +187,7 @@ impl WebSocket {
         }
     }
 
-    /// Goes on with the upgrade as far as the received bytes reach.
+    /// Continues the handshake with the bytes received so far. Sends the queued messages when it completes.
     fn advance_handshake(&mut self) {
         if !matches!(self.state, State::Opening(..)) {
             return;
@@ -197,7 +205,7 @@ impl WebSocket {
     }
 
     fn close(&mut self, code: u16) {
-        // The answer to the server's close frame.
+        // Flush the response to the server's close frame.
         if let State::Open(socket) = &mut self.state {
             let _ = socket.flush();
         }
@@ -220,11 +228,12 @@ mod tests {
     use super::*;
     use tungstenite::handshake::derive_accept_key;
 
-    /// The server's answer to the request in `socket`.
+    /// Consumes the upgrade request from `socket` and returns a valid server response.
     fn upgrade_response(socket: &mut WebSocket) -> Vec<u8> {
         let request = String::from_utf8(socket.output_buffer().split().to_vec()).unwrap();
         assert!(request.starts_with("GET / HTTP/1.1\r\nHost: h:1\r\n") && request.ends_with("\r\n\r\n"), "{request}");
-        let key = request.lines().find_map(|line| line.strip_prefix("Sec-WebSocket-Key: ")).expect("a key");
+        let key =
+            request.lines().find_map(|line| line.strip_prefix("Sec-WebSocket-Key: ")).expect("missing key header");
         let accept = derive_accept_key(key.as_bytes());
         let head = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n";
         format!("{head}Sec-WebSocket-Accept: {accept}\r\n\r\n").into_bytes()
@@ -239,7 +248,8 @@ mod tests {
             let mut wire = vec![0x82, 2, b'h', b'i', 0x89, 1, b'p', 0x8A, 0, 0x82, 126, 1, 0];
             wire.extend_from_slice(&[7; 256]);
             let mut payloads = Vec::new();
-            // tungstenite takes a head of many tiny packets for an attack.
+            // The HTTP response uses larger chunks, because tungstenite rejects a handshake in many tiny packets as an
+            // attack.
             for chunk in head.chunks(100).chain(wire.chunks(size)) {
                 socket.feed(chunk);
                 while let Some(payload) = socket.poll().unwrap() {
@@ -247,7 +257,7 @@ mod tests {
                 }
             }
             assert_eq!(payloads, [Bytes::from_static(b"hi"), Bytes::from(vec![7; 256])]);
-            // A masked message of five bytes, then a masked pong of one.
+            // The output is the masked 5-byte message, followed by a masked pong with a 1-byte payload.
             let out = socket.output_buffer();
             assert_eq!((out.len(), &out[..2], &out[11..13]), (18, &[0x82, 0x85][..], &[0x8A, 0x81][..]));
         }
@@ -270,7 +280,7 @@ mod tests {
         assert_eq!(poll(&[]), Ok(None));
         let mut socket = WebSocket::open("h:1").unwrap();
         socket.feed(b"HTTP/1.1 404 Not Found\r\n\r\n");
-        assert_eq!(socket.poll(), Err(WsError::Protocol("it answered '404 Not Found'".into())));
+        assert_eq!(socket.poll(), Err(WsError::Protocol("upgrade rejected with status '404 Not Found'".into())));
         assert!(WebSocket::open("no host").is_err());
     }
 }

@@ -58,7 +58,7 @@ pub fn parse_list_page<J: Job>(
 /// Records that a table of `slot` still has to be read, starting at `from`.
 ///
 /// The lowest position wins, because a page requested under an earlier leadership can arrive at any time.
-pub fn mark_unread(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
+pub fn mark_unscanned(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
     unread.entry(slot).and_modify(|lowest| *lowest = from.min(*lowest)).or_insert(from);
 }
 
@@ -175,7 +175,7 @@ impl<J: Job> Reclaimer<J> {
             results.filter(|results| results.iter().all(QueryResult::is_readable)).unwrap_or_default().into_iter();
         let Some(page) = results.next().and_then(|page| page.into_page().ok()) else {
             self.in_flight = None;
-            if ctx.mutant(Mutant::SweepAbandonedOnReadError) {
+            if ctx.has_mutant(Mutant::SweepAbandonedOnReadError) {
                 self.jobs.pop_front();
             }
             self.schedule_retry(ctx);

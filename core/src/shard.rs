@@ -374,7 +374,7 @@ impl Shard {
         let Self { ctx, conns, users, channels, slots, .. } = self;
         match waiter {
             LoadWaiter::UserAuth(login_id) => users.on_login_rows(ctx, slots, login_id, results),
-            LoadWaiter::UserRecord(reply_to) => ban::on_record(ctx, reply_to, results),
+            LoadWaiter::UserRecord(reply_to) => ban::on_record_loaded(ctx, reply_to, results),
             LoadWaiter::ChannelHead(index, activation) => {
                 channels.on_head_loaded(ctx, slots, index, activation, results)
             }
@@ -650,7 +650,7 @@ impl Shard {
 
     /// Returns whether the cluster slot has admitted this node. Always `true` on a shard without the cluster slot.
     fn is_admitted(&self) -> bool {
-        if self.ctx.mutant(Mutant::ServesWithoutAdmission) {
+        if self.ctx.has_mutant(Mutant::ServesWithoutAdmission) {
             return true;
         }
         self.cluster.as_ref().is_none_or(|cluster| cluster.is_admitted(&self.slots))

@@ -110,7 +110,7 @@ impl SystemAccounts {
             _ => None,
         };
         if let Some((uids, next_key)) = &page {
-            if ctx.mutant(Mutant::SystemUidsLastPageOnly) {
+            if ctx.has_mutant(Mutant::SystemUidsLastPageOnly) {
                 self.uids.clear();
             }
             self.uids.extend_from_slice(uids);
@@ -164,7 +164,10 @@ pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invali
         Invalidation::FormerLeader => {}
         Invalidation::SystemUids(epoch, _) if epoch < ctx.system_uids_source.epoch => {}
         Invalidation::SystemUids(epoch, uids) => {
-            if ctx.mutant(Mutant::SystemUidsReachOneShard) && ctx.system_uids.is_some() && reply_to.shard != ctx.me() {
+            if ctx.has_mutant(Mutant::SystemUidsReachOneShard)
+                && ctx.system_uids.is_some()
+                && reply_to.shard != ctx.me()
+            {
                 return ctx.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: ctx.me() });
             }
             ctx.system_uids = Some(uids);

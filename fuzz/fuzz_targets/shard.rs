@@ -1,3 +1,5 @@
+//! libFuzzer entry point for `wukong_fuzz::targets::shard`.
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| wukong_fuzz::targets::shard::run(input));

@@ -1,4 +1,4 @@
-//! Calls of every kind.
+//! Generates API requests from fuzz input, for the `shard` target.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ fn channel(f: &mut FuzzInput<'_>) -> ChannelKey {
     ChannelKey { id: f.name(), kind: channel_type(f) }
 }
 
-/// A channel type, mostly one that is known.
+/// Generates a channel type, usually a known one.
 pub fn channel_type(f: &mut FuzzInput<'_>) -> u8 {
     match f.u8() {
         n @ 0..200 => [1, 2, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12][usize::from(n) % 14],
@@ -23,11 +23,12 @@ pub fn channel_type(f: &mut FuzzInput<'_>) -> u8 {
     }
 }
 
+/// Generates a message payload, usually a very short one.
 pub fn payload(f: &mut FuzzInput<'_>) -> Bytes {
     match f.u8() {
         n @ 0..250 => Bytes::from(vec![b'x'; usize::from(n & 7)]),
         250..254 => Bytes::copy_from_slice(f.short_bytes()),
-        // Beyond the limit of payloads.
+        // A payload at the size limit or one byte above it.
         n => Bytes::from(vec![b'x'; 700 * 1024 + usize::from(n) - 254]),
     }
 }
@@ -54,7 +55,7 @@ fn send(f: &mut FuzzInput<'_>) -> SendRequest {
     }
 }
 
-/// Types that mean something, and one that does not.
+/// The known event types, and one unknown type.
 const EVENT_TYPES: [&str; 7] =
     ["stream.delta", "stream.snapshot", "stream.close", "stream.error", "stream.cancel", "stream.finish", "other"];
 
@@ -116,7 +117,8 @@ fn list(f: &mut FuzzInput<'_>) -> ListKind {
     ListKind::ALL[usize::from(f.below(3))]
 }
 
-/// A call that nothing was checked of: the edge checks some, the core all.
+/// Generates an API request without validating it. The HTTP layer validates only some fields, so the core must validate
+/// all of them.
 pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
     match f.below(25) {
         0 => ApiRequest::SetToken { uid: f.name(), token: f.name(), device_flag: f.below(4), device_level: f.below(3) },

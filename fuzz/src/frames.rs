@@ -1,4 +1,4 @@
-//! What a client may send: frames of both protocols that are right, and the same with a byte changed.
+//! Generates client frames for the binary protocol and JSON-RPC, and corrupts them, for the `shard` target.
 
 use crate::calls::{channel_type, payload};
 use crate::input::FuzzInput;
@@ -7,9 +7,10 @@ use wukong_proto::{
     Connect, Disconnect, Flags, Frame, MAX_VERSION, RecvAck, Send, Setting, Sub, Text, encode, jsonrpc,
 };
 
+/// A valid X25519 public key, in base64.
 const KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 
-/// How a client speaks.
+/// The protocol that a client uses: JSON-RPC or binary, and the version.
 #[derive(Clone, Copy)]
 pub struct ClientProtocol {
     pub json: bool,
@@ -51,7 +52,8 @@ fn send(f: &mut FuzzInput<'_>) -> Frame {
     })
 }
 
-/// A frame, in the client's dialect. `told`: ids and seqs of the RECVs that were received.
+/// Generates a frame and encodes it for `protocol`. `received` holds the `(message_id, message_seq)` of recent RECVs,
+/// for use in a RECVACK.
 pub fn frame(f: &mut FuzzInput<'_>, protocol: ClientProtocol, received: &[(i64, u64)]) -> Bytes {
     let frame = match f.below(8) {
         0 => connect(f, protocol.version),
@@ -73,7 +75,7 @@ pub fn frame(f: &mut FuzzInput<'_>, protocol: ClientProtocol, received: &[(i64, 
     encode_frame(&frame, protocol)
 }
 
-/// Nothing, if the dialect has no such frame.
+/// Encodes `frame` for `protocol`. A frame that JSON-RPC does not have becomes a ping.
 pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
     let (mut out, id) = (BytesMut::new(), Text::from_static("1"));
     match frame {
@@ -82,13 +84,13 @@ pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
         Frame::RecvAck(ack) if protocol.json => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Disconnect(disconnect) if protocol.json => jsonrpc::put_disconnect_request(&id, disconnect, &mut out),
         _ if protocol.json => jsonrpc::put_ping(&id, &mut out),
-        // A text may be longer than the layout allows.
+        // Ignore the error if a string is too long for the wire format.
         frame => drop(encode(frame, protocol.version.clamp(1, MAX_VERSION), &mut out)),
     }
     out.freeze()
 }
 
-/// One byte is another.
+/// Returns a copy of `bytes` with one byte replaced.
 pub fn corrupt_byte(bytes: &Bytes, f: &mut FuzzInput<'_>) -> Bytes {
     let mut bytes = bytes.to_vec();
     let at = usize::from(f.u16());

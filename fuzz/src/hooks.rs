@@ -1,4 +1,4 @@
-//! Who is told and asked, what they answer, and what operators ask about that.
+//! Generates hook configurations, hook results and operator requests, for the `shard` target.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 use wukong_core::ids::{ChannelKey, DeadLetterId, FeedKind, Receiver, ShardId, SlotId};
 use wukong_proto::ReasonCode;
 
-/// A webhook that is told everything, and one checker.
+/// Returns a configuration with a webhook that receives every feed, and one interceptor.
 pub fn default_config() -> HookConfig {
     HookConfig {
         feeds: FeedKind::ALL.map(|kind| FeedConfig::new(Receiver::WEBHOOK, kind)).into(),
@@ -18,7 +18,7 @@ pub fn default_config() -> HookConfig {
     }
 }
 
-/// Any that a shell may hand in.
+/// Generates a configuration that the runtime could pass to a shard.
 pub fn config(f: &mut FuzzInput<'_>) -> HookConfig {
     let mut config = HookConfig::default();
     for to in [Receiver::WEBHOOK, Receiver::FIRST_PLUGIN] {
@@ -62,7 +62,7 @@ fn interceptor(f: &mut FuzzInput<'_>, receiver: Receiver) -> Interceptor {
     Interceptor { receiver, timeout: duration(f), channel_types: channel_types(f), fail_open: channel_types(f) }
 }
 
-/// The answer of somebody who agrees with everything.
+/// Returns the result with which a receiver accepts `call`.
 pub fn success_result(call: &HookCall) -> HookResult {
     match call.payload {
         HookPayload::Notify { .. } => HookResult::Accepted,
@@ -71,7 +71,7 @@ pub fn success_result(call: &HookCall) -> HookResult {
     }
 }
 
-/// Any answer, whether it fits the call or not.
+/// Generates a result that may or may not match the type of `call`.
 pub fn arbitrary_result(f: &mut FuzzInput<'_>, call: &HookCall) -> HookResult {
     match f.below(8) {
         0 => success_result(call),
@@ -84,7 +84,7 @@ pub fn arbitrary_result(f: &mut FuzzInput<'_>, call: &HookCall) -> HookResult {
     }
 }
 
-/// A call of an operator, at times of a slot or a shard that does not exist.
+/// Generates an operator request, sometimes for a slot or shard that does not exist.
 pub fn request(f: &mut FuzzInput<'_>) -> ApiRequest {
     let slot = SlotId(f.below(3).into());
     let dead_letter_id = |f: &mut FuzzInput<'_>| DeadLetterId { slot, index: f.number(), part: f.below(3).into() };

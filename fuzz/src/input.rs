@@ -1,9 +1,10 @@
-//! Arbitrary bytes as a row of choices. At their end every choice is the first one, so that each input says something.
+//! Turns the fuzzer's bytes into a sequence of choices. After the last byte, every read returns 0, so any input is
+//! valid.
 
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Numbers at which arithmetic and windows change.
+/// Boundary values for arithmetic and for size limits.
 const EDGE_VALUES: [u64; 16] = [
     0,
     1,
@@ -22,9 +23,10 @@ const EDGE_VALUES: [u64; 16] = [
     u64::MAX - 1,
     u64::MAX,
 ];
-/// People, devices and groups. Few, so that they meet.
+/// Names for users, devices and groups. The list is short so that generated requests often refer to the same one.
 const NAMES: [&str; 8] = ["a", "b", "g", "a@b", "", "____system", "g____cmd", "____manager"];
 
+/// The unread part of a fuzz input.
 pub struct FuzzInput<'a>(pub &'a [u8]);
 
 impl<'a> FuzzInput<'a> {
@@ -44,25 +46,25 @@ impl<'a> FuzzInput<'a> {
         self.u8() & 1 != 0
     }
 
-    /// Below `n`.
+    /// Returns a number in `0..n`.
     pub fn below(&mut self, n: u8) -> u8 {
         self.u8() % n
     }
 
-    /// So many bytes, or what is left.
+    /// Returns the next `n` bytes, or all remaining bytes if there are fewer.
     pub fn bytes(&mut self, n: usize) -> &'a [u8] {
         let (head, rest) = self.0.split_at(n.min(self.0.len()));
         self.0 = rest;
         head
     }
 
-    /// Up to 255 bytes, with their count before them.
+    /// Reads a length byte and returns that many bytes.
     pub fn short_bytes(&mut self) -> &'a [u8] {
         let n = usize::from(self.u8());
         self.bytes(n)
     }
 
-    /// A small number, or one at an edge.
+    /// Returns a number below 128 or one of `EDGE_VALUES`.
     pub fn number(&mut self) -> u64 {
         match self.u8() {
             n @ 0..128 => u64::from(n),
@@ -70,7 +72,7 @@ impl<'a> FuzzInput<'a> {
         }
     }
 
-    /// A name of few, or a longer one.
+    /// Returns one of `NAMES` most of the time, and otherwise a numbered, very long or arbitrary name.
     pub fn name(&mut self) -> Text {
         match self.u8() {
             n @ 0..224 => Text::from(NAMES[usize::from(n & 7)]),
@@ -80,7 +82,7 @@ impl<'a> FuzzInput<'a> {
         }
     }
 
-    /// Mostly one or two, at times many.
+    /// Generates a vector, usually of 0 to 3 elements and sometimes of 40 to 55.
     pub fn vec_of<T>(&mut self, generate: impl Fn(&mut Self) -> T) -> Vec<T> {
         let n = match self.u8() {
             n @ 0..240 => n & 3,

@@ -1,4 +1,5 @@
-//! Nodes in memory, each with a store that answers: what leaves a shard comes back as its shell would bring it, at once or when told.
+//! An in-memory cluster for the `shard` target. It replaces the runtime: each shard output is executed and its result
+//! is fed back, either immediately or when the fuzz input releases it.
 
 use crate::frames::ClientProtocol;
 use crate::hooks;
@@ -18,21 +19,22 @@ use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{BootInfo, CloseCause, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
 use wukong_proto::{Decoder, Frame};
 
-/// Steps of one drain: more, and it never comes to rest.
+/// Maximum number of steps in `run_until_idle`. Reaching it indicates a livelock.
 const STEPS_MAX: usize = 200_000;
 const START_WALL_MS: u64 = 1_700_000_000_000;
+/// One second in nanoseconds.
 const SECOND: u64 = 1_000_000_000;
 
-/// Which nodes there are, and what their operator chose.
+/// The size and configuration of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterSetup {
     pub nodes: u8,
     pub shards: u8,
     pub token_auth: bool,
     pub person_whitelist: bool,
-    /// Nothing clean stays in memory.
+    /// Disables the caches and keeps only a very short slot log.
     pub minimal_caches: bool,
-    /// Receivers and a checker are there from the start.
+    /// Configures a webhook and an interceptor from the start.
     pub hooks_enabled: bool,
 }
 
@@ -43,16 +45,18 @@ struct Process {
     shards: Vec<Shard>,
 }
 
+/// An open client connection.
 #[derive(Clone)]
 pub struct Conn {
     pub node: usize,
     shard: usize,
     pub protocol: ClientProtocol,
     decoder: Decoder,
+    /// Bytes written to the client that have not been reported as drained yet.
     credit: u32,
 }
 
-/// Which of what leaves a shard waits.
+/// Selects which kinds of shard output are held back instead of completed immediately.
 #[derive(Clone, Copy, Default)]
 pub struct HoldFlags {
     pub persists: bool,
@@ -61,13 +65,14 @@ pub struct HoldFlags {
     pub frames: bool,
     pub credit: bool,
     pub hooks: bool,
-    /// Several inputs are handed in before a drain.
+    /// Outputs are not polled after each input, so a shard receives several inputs in a row.
     pub drains: bool,
 }
 
-/// A shard, by node and number.
+/// Index of a node and index of a shard within it.
 type ShardIndex = (usize, usize);
 
+/// The nodes, their client connections and all operations in flight.
 #[derive(Clone)]
 pub struct Cluster {
     setup: ClusterSetup,
@@ -84,7 +89,7 @@ pub struct Cluster {
     links_opened: u64,
     calls: BTreeMap<u64, usize>,
     calls_started: u64,
-    /// Ids and seqs of RECVs that came lately.
+    /// `(message_id, message_seq)` of the most recent RECVs, newest first.
     pub recent_recvs: Vec<(i64, u64)>,
 }
 
@@ -93,7 +98,7 @@ fn replica(node: usize) -> Replica {
 }
 
 impl Cluster {
-    /// Nodes that serve.
+    /// Starts the nodes and runs them until all shards are ready.
     pub fn new(setup: ClusterSetup) -> Self {
         let process = |_| Process { disk: MemoryStore::default(), incarnation: 0, shards: Vec::new() };
         let mut cluster = Self {
@@ -117,7 +122,7 @@ impl Cluster {
         for _ in 0..100 {
             cluster.advance_time(SECOND / 10, 100);
         }
-        assert!(cluster.shards().all(|s| s.view().is_ready()), "they serve once slots are led");
+        assert!(cluster.shards().all(|s| s.view().is_ready()), "all shards must be ready after the initial elections");
         cluster
     }
 
@@ -125,7 +130,7 @@ impl Cluster {
         self.processes.iter().flat_map(|p| &p.shards)
     }
 
-    /// Ends the process of a node, if it runs, and starts it again. What it wrote is there.
+    /// Starts `node`, or restarts it if it is running. All its writes survive.
     pub fn start(&mut self, node: usize) {
         let previous_incarnation = self.processes[node].incarnation;
         self.persists.retain(|(at, _)| at.0 != node);
@@ -158,7 +163,7 @@ impl Cluster {
             };
             let jitter = [(node as u8 * 16 + shard).wrapping_add((previous_incarnation as u8).wrapping_mul(37)); 32];
             Shard::new(config, boot, Seed { keys: [shard + 1; 32], jitter }, self.now)
-                .expect("a possible configuration")
+                .expect("shard configuration is valid")
         });
         let shards = shards.collect();
         let process = &mut self.processes[node];
@@ -172,7 +177,7 @@ impl Cluster {
         self.run_until_idle();
     }
 
-    /// A new link is open between two nodes.
+    /// Reports a new link between nodes `a` and `b` to both.
     pub fn link_up(&mut self, a: usize, b: usize) {
         self.links_opened += 1;
         let link = self.links_opened;
@@ -198,14 +203,15 @@ impl Cluster {
         self.broadcast(at, &Input::PeerDown { node: replica(node).node, incarnation, end: LinkEnd::Lost });
     }
 
-    /// All shards of a node are told.
+    /// Passes `input` to every shard of `node`.
     pub fn broadcast(&mut self, node: usize, input: &Input) {
         for shard in 0..self.processes[node].shards.len() {
             self.handle_input((node, shard), input.clone());
         }
     }
 
-    /// Hands in an input; what it causes follows unless drains are held. New work waits where the shard wants none.
+    /// Passes `input` to a shard without polling its outputs. Returns `false`, and drops the input, if it is new work
+    /// and the shard is applying backpressure.
     pub fn handle_input(&mut self, (node, shard): ShardIndex, input: Input) -> bool {
         let shard = &mut self.processes[node].shards[shard];
         if input.is_new_work() && !shard.wants_input() {
@@ -234,7 +240,7 @@ impl Cluster {
         self.run_unless_held();
     }
 
-    /// A connection, by choice.
+    /// Returns the ID of the `n`th open connection (wrapping around), or `None` if there is none.
     pub fn pick_conn(&self, n: u8) -> Option<u64> {
         let at = usize::from(n).checked_rem(self.conns.len())?;
         self.conns.keys().nth(at).copied()
@@ -274,7 +280,7 @@ impl Cluster {
         self.run_unless_held();
     }
 
-    /// Time passes, and the calendar moves.
+    /// Advances the monotonic clock by `ns`, moves the wall clock by `wall_ms`, and fires the deadlines.
     pub fn advance_time(&mut self, ns: u64, wall_ms: i64) {
         self.now.mono.0 += ns;
         self.now.wall.0 = self.now.wall.0.saturating_add_signed(wall_ms).min(1 << 42);
@@ -284,14 +290,14 @@ impl Cluster {
         self.run_unless_held();
     }
 
-    /// Everything that is not held goes on until nothing is left to do.
+    /// Runs all operations that are not held until none is left.
     pub fn run_until_idle(&mut self) {
         for _ in 0..STEPS_MAX {
             if !self.step() {
                 return;
             }
         }
-        panic!("the shards never come to rest");
+        panic!("the shards never become idle");
     }
 
     fn step(&mut self) -> bool {
@@ -336,7 +342,11 @@ impl Cluster {
             }
             Output::Start { op, effect: Effect::Load(load) } => self.loads.push_back((at, op, load)),
             Output::ApiResponse { call, .. } => {
-                assert_eq!(self.calls.remove(&call.0), Some(at.0), "call {call} is answered once, where it was made");
+                assert_eq!(
+                    self.calls.remove(&call.0),
+                    Some(at.0),
+                    "call {call} must get exactly one response, on the node that received it"
+                );
             }
             Output::PeerFrame { to, frame, .. } => {
                 let to = usize::from(to.0) - 1;
@@ -357,7 +367,7 @@ impl Cluster {
     }
 
     fn on_write(&mut self, id: ConnId, frames: &[Bytes]) {
-        assert!(id.0 < self.conns_opened, "a write to connection {id}, which never was");
+        assert!(id.0 < self.conns_opened, "write to connection {id}, which was never opened");
         let Some(conn) = self.conns.get_mut(&id.0) else { return };
         for frame in frames {
             conn.credit = conn.credit.saturating_add(frame.len() as u32);
@@ -378,20 +388,21 @@ impl Cluster {
         }
     }
 
-    /// Answers the oldest load, or fails it.
+    /// Completes the oldest load, with `fault` as its error if given.
     pub fn complete_load(&mut self, fault: Option<StoreFault>) -> bool {
         let Some((at, op, load)) = self.loads.pop_front() else { return false };
         let result = fault.map_or_else(|| execute_load(&self.processes[at.0].disk, &load), Err);
         self.handle_input(at, Input::Completed { op, completion: Completion::Loaded(result) })
     }
 
-    /// Completes the oldest persist.
+    /// Completes the oldest persist successfully.
     pub fn complete_persist(&mut self) -> bool {
         let Some((at, op)) = self.persists.pop_front() else { return false };
         self.handle_input(at, Input::Completed { op, completion: Completion::Persisted(Ok(())) })
     }
 
-    /// Answers a call to the outside, by choice; `again`: it will be answered once more.
+    /// Completes the `n`th pending hook call (wrapping around). With `duplicate`, the call stays pending and is
+    /// completed again later.
     pub fn complete_hook(&mut self, n: u8, duplicate: bool, respond: impl FnOnce(&HookCall) -> HookResult) -> bool {
         let chosen = usize::from(n).checked_rem(self.hooks.len());
         let Some((at, id, call)) = chosen.and_then(|n| self.hooks.remove(n)) else { return false };
@@ -400,13 +411,14 @@ impl Cluster {
         self.handle_input(at, Input::HookCompleted { id, result })
     }
 
-    /// Delivers the oldest mail.
+    /// Delivers the oldest shard message.
     pub fn deliver_shard_msg(&mut self) -> bool {
         let Some(((node, from), to, msg)) = self.shard_msgs.pop_front() else { return false };
         self.handle_input((node, to), Input::ShardMsg { from: ShardId(from as u8), msg })
     }
 
-    /// Delivers the oldest frame between nodes as `as_sent` gives it; none: it is lost.
+    /// Delivers the oldest frame between nodes after applying `transform`. The frame is lost if `transform` returns
+    /// `None`.
     pub fn deliver_frame(&mut self, transform: impl FnOnce(&Bytes) -> Option<Bytes>) -> bool {
         let Some((from, to, frame)) = self.frames.pop_front() else { return false };
         if let Some(frame) = transform(&frame) {
@@ -415,7 +427,7 @@ impl Cluster {
         true
     }
 
-    /// A frame for the first shard of `at`, from `from`.
+    /// Passes `frame` from node `from` to node `at`, to the shard that the frame addresses.
     pub fn inject_frame(&mut self, at: usize, from: usize, frame: Bytes) {
         let shard = wukong_proto::peer::frame_shard(&frame).unwrap_or(0) % self.setup.shards;
         let incarnation = Incarnation(self.processes.get(from).map_or(1, |p| p.incarnation));
@@ -423,7 +435,8 @@ impl Cluster {
         self.handle_input((at, usize::from(shard)), Input::PeerFrame { node, incarnation, frame });
     }
 
-    /// Nothing is held any more: every call is answered; then a stop leaves nothing behind.
+    /// Releases all held operations. Checks that every call gets a response, that memory use is bounded, and that a
+    /// graceful shutdown completes.
     pub fn finish(mut self) {
         self.hold = HoldFlags::default();
         let nodes = self.processes.len();
@@ -433,7 +446,7 @@ impl Cluster {
             self.advance_time(seconds * SECOND, seconds as i64 * 1_000);
         }
         let halted = self.shards().any(|s| s.view().is_halted());
-        assert!(halted || self.calls.is_empty(), "calls {:?} are never answered", self.calls);
+        assert!(halted || self.calls.is_empty(), "calls {:?} never got a response", self.calls);
         for shard in self.shards() {
             let view = shard.view();
             assert!(view.channels() <= 2_000 && view.connections() as u64 <= self.conns_opened);
@@ -443,7 +456,7 @@ impl Cluster {
         self.run_until_idle();
         self.advance_time(6 * SECOND, 6_000);
         for shard in self.shards().filter(|s| !s.view().is_halted()) {
-            assert!(shard.view().is_stopped(), "a stop leaves something behind");
+            assert!(shard.view().is_stopped(), "graceful shutdown did not complete");
         }
     }
 }

@@ -1,4 +1,6 @@
-//! The layout of every body at every version (wire-protocol 3 and 4): one reader and one writer per frame.
+//! The binary layout of each frame body in each protocol version (wire-protocol 3 and 4).
+//!
+//! Each frame type has one `read_*` function for the decoder and one `Body` implementation for the encoder.
 
 use bytes::Bytes;
 
@@ -9,7 +11,7 @@ use crate::frame::{
 };
 use crate::text::Text;
 
-/// Bit 0 of the header of CONNACK: a ServerVersion byte opens the body.
+/// Bit 0 of the CONNACK header. If it is set, the body starts with a ServerVersion byte.
 pub(crate) const HAS_SERVER_VERSION: u8 = 0x01;
 
 fn has_node_id(version: u8) -> bool {
@@ -28,17 +30,18 @@ fn has_stream_fields(version: u8) -> bool {
     (2..=4).contains(&version)
 }
 
-/// The oldest codecs mark StreamNo of SEND with the legacy bit.
+/// Returns `true` if a SEND has a StreamNo field. The oldest codecs indicate the field with the legacy stream bit.
 fn has_send_stream(version: u8, setting: Setting) -> bool {
     has_stream_fields(version) && (setting.stream() || setting.legacy_stream())
 }
 
-/// In RECV the legacy bit is no sign of stream fields: servers forward it from old senders without any.
+/// Returns `true` if a RECV has stream fields. The legacy stream bit is ignored, because servers forward that bit from
+/// old senders without adding the fields.
 fn has_recv_stream(version: u8, setting: Setting) -> bool {
     has_stream_fields(version) && setting.stream()
 }
 
-/// Reads the body of a frame. Bytes after the last known field are ignored.
+/// Reads the body of a frame. Any bytes after the last known field are ignored.
 pub(crate) fn read(kind: FrameKind, flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Frame, ReadError> {
     Ok(match kind {
         FrameKind::Connect => Frame::Connect(read_connect(flags, reader)?),
@@ -111,8 +114,10 @@ fn read_send(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Send,
     })
 }
 
-/// Whether MsgKey stands here, as a client signs: 32 hex digits. Where Expire should be, nothing else looks like it: MsgKey would have
-/// to be longer than 12,000 bytes.
+/// Returns `true` if `bytes` starts with a MsgKey field that holds a signature, which is a string of 32 hex digits.
+///
+/// This detects a SEND that omits Expire (see `Send::before_connack`). A SEND with Expire cannot match by accident,
+/// because two hex digits would be the length prefix of its MsgKey, which means more than 12,000 bytes.
 fn starts_with_signature(bytes: &[u8]) -> bool {
     matches!(bytes.split_first_chunk::<34>(), Some(([0, 32, key @ ..], _)) if key.iter().all(u8::is_ascii_hexdigit))
 }
@@ -185,19 +190,21 @@ fn read_event(flags: Flags, reader: &mut Reader<'_>) -> Result<Event, ReadError>
     Ok(Event { flags, id: reader.str16()?, kind: reader.str16()?, timestamp: reader.i64()?, data: reader.rest() })
 }
 
-/// Where a writer below puts its fields: into a buffer, or only into the measure of the body.
+/// The destination of a body's fields: either an output buffer, or a counter that measures and validates the body.
 pub(crate) trait Sink {
     fn u8(&mut self, value: u8);
     fn u32(&mut self, value: u32);
     fn u64(&mut self, value: u64);
-    /// `name` is what a refusal calls the field.
+    /// Writes a string with a `u16` length prefix. `name` identifies the field in an `EncodeError`.
     fn str16(&mut self, name: &'static str, text: &Text);
+    /// Writes the last field of the body, which has no length prefix.
     fn rest(&mut self, bytes: &Bytes);
-    /// A sequence number in four bytes.
+    /// Writes a message seq as four bytes, as in versions below 6.
     fn narrow_seq(&mut self, seq: u64);
-    /// The setting announces stream fields that the frame does not have.
+    /// Reports that the stream bit is set, but the frame has no stream fields.
     fn stream_missing(&mut self);
 
+    /// Writes a message seq in the width that `version` uses.
     fn seq(&mut self, version: u8, seq: u64) {
         if has_wide_seq(version) { self.u64(seq) } else { self.narrow_seq(seq) }
     }
@@ -207,12 +214,12 @@ pub(crate) trait Sink {
     }
 }
 
-/// A frame with a body.
+/// A frame that has a body, which is any frame except PING and PONG.
 pub(crate) trait Body {
     const KIND: FrameKind;
-    /// The low nibble of the header.
+    /// Returns the low four bits of the header byte.
     fn nibble(&self) -> u8;
-    /// Writes the fields in order.
+    /// Writes the fields that exist in `version`, in wire order.
     fn write<S: Sink>(&self, version: u8, sink: &mut S);
 }
 

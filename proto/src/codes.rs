@@ -1,28 +1,40 @@
-//! The small numbers of the protocol: frame kinds, header flags, setting bits, reason codes.
+//! The numeric codes of the client protocol: frame types, header flags, setting bits and reason codes.
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The frame types (wire-protocol 2.1), with their number on the wire.
+/// The type of a frame. The discriminant is the high four bits of the header byte (wire-protocol 2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum FrameKind {
+    /// A client's login request.
     Connect = 1,
+    /// The server's response to CONNECT.
     ConnAck = 2,
+    /// A message from a client to a channel.
     Send = 3,
+    /// The server's response to SEND.
     SendAck = 4,
+    /// A message that the server delivers to a client.
     Recv = 5,
+    /// A client's acknowledgment of RECV.
     RecvAck = 6,
+    /// A client's keepalive request.
     Ping = 7,
+    /// The server's response to PING.
     Pong = 8,
+    /// The end of a session.
     Disconnect = 9,
+    /// A client's request to subscribe to or unsubscribe from a data channel.
     Sub = 10,
+    /// The server's response to SUB.
     SubAck = 11,
+    /// An update to a message, such as more streamed text, from the server to a client.
     Event = 12,
 }
 
 impl FrameKind {
-    /// Every kind, in wire order.
+    /// All frame types, in the order of their numeric values.
     pub const ALL: [FrameKind; 12] = [
         FrameKind::Connect,
         FrameKind::ConnAck,
@@ -38,13 +50,13 @@ impl FrameKind {
         FrameKind::Event,
     ];
 
-    /// The kind of a type nibble; none for 0 and 13 to 15, which are illegal.
+    /// Returns the frame type with the given numeric value, or `None` for the reserved values (0 and above 12).
     #[must_use]
     pub fn from_nibble(nibble: u8) -> Option<FrameKind> {
         FrameKind::ALL.get(usize::from(nibble).wrapping_sub(1)).copied()
     }
 
-    /// The name as the specification writes it.
+    /// Returns the uppercase name that the spec uses, such as `SENDACK`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -70,6 +82,7 @@ impl fmt::Display for FrameKind {
     }
 }
 
+/// Defines a constant and an accessor for each bit of a bit set, and the methods `with` and `without`.
 macro_rules! bits {
     ($type:ident: $($name:ident $accessor:ident $mask:literal $meaning:literal;)+) => {
         impl $type {
@@ -86,13 +99,13 @@ macro_rules! bits {
                 }
             )+
 
-            /// These bits and those of `other`.
+            /// Returns a copy with the bits of `other` set.
             #[must_use]
             pub const fn with(self, other: $type) -> $type {
                 $type(self.0 | other.0)
             }
 
-            /// These bits except those of `other`.
+            /// Returns a copy with the bits of `other` cleared.
             #[must_use]
             pub const fn without(self, other: $type) -> $type {
                 $type(self.0 & !other.0)
@@ -101,35 +114,38 @@ macro_rules! bits {
     };
 }
 
-/// The low nibble of the header (wire-protocol 2.2); meaningless bits are carried and ignored.
+/// The flags in the low four bits of a frame's header byte (wire-protocol 2.2).
 ///
-/// Only the low four bits exist on the wire: a decoded value never has others, and encoding drops them.
+/// Flags that have no meaning for a frame type are preserved and ignored. The high four bits are always 0 after
+/// decoding, and encoding drops them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Flags(pub u8);
 
 bits! { Flags:
-    NO_PERSIST no_persist 0x01 "Do not store the message.";
-    RED_DOT red_dot 0x02 "Count the message as unread.";
-    SYNC_ONCE sync_once 0x04 "Command message, consumed once across devices.";
-    DUP dup 0x08 "Retransmission.";
+    NO_PERSIST no_persist 0x01 "The message is delivered but not stored.";
+    RED_DOT red_dot 0x02 "The message counts as unread.";
+    SYNC_ONCE sync_once 0x04 "The message is a command, which is consumed once across all devices.";
+    DUP dup 0x08 "The frame is a retransmission.";
 }
 
-/// The Setting byte of SEND, RECV and SUB (wire-protocol 5); unknown bits are carried unchanged.
+/// The Setting byte of SEND, RECV and SUB (wire-protocol 5). Unknown bits are preserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Setting(pub u8);
 
 bits! { Setting:
-    RECEIPT receipt 0x80 "A receipt is requested.";
+    RECEIPT receipt 0x80 "The sender requests a read receipt.";
     SIGNAL signal 0x20 "The content is end-to-end encrypted.";
-    NO_ENCRYPT no_encrypt 0x10 "The payload is not encrypted on this hop.";
-    TOPIC topic 0x08 "A Topic field is present.";
-    LEGACY_STREAM legacy_stream 0x04 "The stream bit of the oldest codecs; reserved since.";
-    STREAM stream 0x02 "Stream fields are present at versions 2 to 4.";
+    NO_ENCRYPT no_encrypt 0x10 "The payload is not encrypted with the connection's session key.";
+    TOPIC topic 0x08 "The frame has a Topic field.";
+    LEGACY_STREAM legacy_stream 0x04 "The stream bit of the oldest codecs. Newer codecs treat it as reserved.";
+    STREAM stream 0x02 "The frame has stream fields, if the protocol version is 2 to 4.";
 }
 
 impl Setting {
-    /// What a RECV at `version` may carry of a stored setting: never NoEncrypt, and no stream bit at versions up to 4,
-    /// whose clients disagree about the stream fields (wire-protocol 4.5 and 7.4).
+    /// Returns the setting to send in a RECV to a client that uses `version` (wire-protocol 4.5 and 7.4).
+    ///
+    /// `NO_ENCRYPT` is always cleared. Up to version 4 both stream bits are also cleared, because those clients
+    /// disagree about the layout of the stream fields.
     #[must_use]
     pub const fn for_recv(self, version: u8) -> Setting {
         let masked = self.without(Setting::NO_ENCRYPT);
@@ -137,12 +153,13 @@ impl Setting {
     }
 }
 
-/// The outcome carried by CONNACK, SENDACK, DISCONNECT and SUBACK (wire-protocol 6.1).
+/// The result code in CONNACK, SENDACK, DISCONNECT and SUBACK (wire-protocol 6.1).
 ///
-/// Any value is legal; clients treat every one except [`SUCCESS`](ReasonCode::SUCCESS) as failure.
+/// Any value is valid. Clients treat all values except [`SUCCESS`](ReasonCode::SUCCESS) as a failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct ReasonCode(pub u8);
 
+/// Defines a constant for each reason code, and the method `name`.
 macro_rules! reasons {
     ($($name:ident = $code:literal $text:literal;)+) => {
         impl ReasonCode {
@@ -153,7 +170,7 @@ macro_rules! reasons {
         }
 
         impl ReasonCode {
-            /// The name as the specification writes it; none for codes it does not list.
+            /// Returns the name that the spec uses, such as `AuthFail`, or `None` for an unknown code.
             #[must_use]
             pub fn name(self) -> Option<&'static str> {
                 match self.0 {
@@ -199,7 +216,9 @@ reasons! {
 }
 
 impl ReasonCode {
-    /// The code a client at `version` knows: up to version 5 the table ends at 25, and the nearest older code is sent.
+    /// Returns the code to send to a client that uses `version`.
+    ///
+    /// Clients up to version 5 know only the codes up to 25, so codes 26 to 29 are mapped to the closest older code.
     #[must_use]
     pub const fn for_version(self, version: u8) -> ReasonCode {
         if version > 5 {

@@ -1,6 +1,7 @@
-//! Big-endian primitives (wire-protocol 2.4), shared by client frames and stored records.
+//! Reads and writes big-endian integers and length-prefixed strings (wire-protocol 2.4). Client frames and stored
+//! records share these primitives.
 //!
-//! Reading is total: every outcome is a value, nothing panics, and byte ranges are slices of the source buffer.
+//! Reading never panics on invalid input, and returns byte fields as slices of the source buffer.
 
 use core::fmt;
 
@@ -9,22 +10,22 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::TEXT_MAX;
 use crate::text::Text;
 
-/// Why a read failed. `at` is the offset of the field from the start of the reader.
+/// An error from a [`Reader`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReadError {
-    /// The bytes end before or inside the field.
+    /// The input ends before or inside the field.
     Truncated {
-        /// Where the field begins.
+        /// Byte offset of the field from the reader's start.
         at: u32,
     },
-    /// A text announces more than [`TEXT_MAX`] bytes.
+    /// The length prefix of a string exceeds [`TEXT_MAX`].
     TextTooLong {
-        /// Where the field begins.
+        /// Byte offset of the field from the reader's start.
         at: u32,
     },
-    /// A text is not UTF-8.
+    /// A string is not valid UTF-8.
     InvalidUtf8 {
-        /// Where the field begins.
+        /// Byte offset of the field from the reader's start.
         at: u32,
     },
 }
@@ -32,52 +33,55 @@ pub enum ReadError {
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReadError::Truncated { at } => write!(f, "ends inside the field at offset {at}"),
-            ReadError::TextTooLong { at } => write!(f, "text at offset {at} announces more than {TEXT_MAX} bytes"),
-            ReadError::InvalidUtf8 { at } => write!(f, "text at offset {at} is not UTF-8"),
+            ReadError::Truncated { at } => write!(f, "input is truncated in the field at offset {at}"),
+            ReadError::TextTooLong { at } => write!(f, "string at offset {at} exceeds the limit of {TEXT_MAX} bytes"),
+            ReadError::InvalidUtf8 { at } => write!(f, "string at offset {at} is not valid UTF-8"),
         }
     }
 }
 
 impl core::error::Error for ReadError {}
 
-/// Reads fields from the front of a buffer.
+/// Reads fields sequentially from a buffer.
 ///
-/// After an error the position is unspecified; the caller gives the buffer up.
+/// A read fails with [`ReadError::Truncated`] if too few bytes remain. After any error the position is unspecified, and
+/// the caller must stop reading.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a Bytes,
+    /// The index in `bytes` from which positions and error offsets are counted.
     start: usize,
+    /// The index in `bytes` of the next unread byte.
     at: usize,
 }
 
 impl<'a> Reader<'a> {
-    /// A reader over all of `bytes`.
+    /// Creates a reader that starts at the first byte of `bytes`.
     #[must_use]
     pub fn new(bytes: &'a Bytes) -> Reader<'a> {
         Reader { bytes, start: 0, at: 0 }
     }
 
-    /// A reader over `bytes` without its first `skip` bytes (all of them if there are fewer).
+    /// Creates a reader that starts after the first `skip` bytes, or at the end if `bytes` is shorter.
     #[must_use]
     pub fn with_offset(bytes: &'a Bytes, skip: usize) -> Reader<'a> {
         let start = skip.min(bytes.len());
         Reader { bytes, start, at: start }
     }
 
-    /// How many bytes were read so far.
+    /// Returns the number of bytes read so far, excluding skipped bytes.
     #[must_use]
     pub fn position(&self) -> usize {
         self.at - self.start
     }
 
-    /// How many bytes are left.
+    /// Returns the number of unread bytes.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.bytes.len() - self.at
     }
 
-    /// Whether no bytes are left.
+    /// Returns `true` if all bytes have been read.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.remaining() == 0
@@ -97,37 +101,37 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, ReadError> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// Two bytes, unsigned.
+    /// Reads a big-endian `u16`.
     pub fn u16(&mut self) -> Result<u16, ReadError> {
         self.array().map(u16::from_be_bytes)
     }
 
-    /// Four bytes, unsigned.
+    /// Reads a big-endian `u32`.
     pub fn u32(&mut self) -> Result<u32, ReadError> {
         self.array().map(u32::from_be_bytes)
     }
 
-    /// Eight bytes, unsigned.
+    /// Reads a big-endian `u64`.
     pub fn u64(&mut self) -> Result<u64, ReadError> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Four bytes, two's complement.
+    /// Reads a big-endian `i32` in two's complement.
     pub fn i32(&mut self) -> Result<i32, ReadError> {
         self.array().map(i32::from_be_bytes)
     }
 
-    /// Eight bytes, two's complement.
+    /// Reads a big-endian `i64` in two's complement.
     pub fn i64(&mut self) -> Result<i64, ReadError> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// The next `len` bytes, shared with the source.
+    /// Reads the next `len` bytes without copying them.
     pub fn take(&mut self, len: usize) -> Result<Bytes, ReadError> {
         if len > self.remaining() {
             return Err(ReadError::Truncated { at: self.position_u32() });
@@ -137,7 +141,11 @@ impl<'a> Reader<'a> {
         Ok(slice)
     }
 
-    /// A u16 byte count of at most [`TEXT_MAX`], then that much UTF-8, shared with the source.
+    /// Reads a UTF-8 string with a `u16` length prefix, without copying it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is truncated, the length exceeds [`TEXT_MAX`], or the string is not valid UTF-8.
     pub fn str16(&mut self) -> Result<Text, ReadError> {
         let at = self.position_u32();
         let len = usize::from(self.u16().map_err(|_| ReadError::Truncated { at })?);
@@ -148,13 +156,13 @@ impl<'a> Reader<'a> {
         Text::try_from(bytes).map_err(|_| ReadError::InvalidUtf8 { at })
     }
 
-    /// All bytes that are left, which stay.
+    /// Returns the unread bytes without consuming them.
     #[must_use]
     pub fn peek_rest(&self) -> &'a [u8] {
         &self.bytes[self.at..]
     }
 
-    /// All bytes that are left, possibly none, shared with the source.
+    /// Reads all remaining bytes without copying them. The result may be empty.
     pub fn rest(&mut self) -> Bytes {
         let rest = self.bytes.slice(self.at..);
         self.at = self.bytes.len();
@@ -162,52 +170,56 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A text longer than [`TEXT_MAX`] bytes was to be written.
+/// The error from [`put_str16`] for a string that is longer than [`TEXT_MAX`] bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TextTooLong {
-    /// Its length in bytes.
+    /// The length of the string in bytes.
     pub len: usize,
 }
 
 impl fmt::Display for TextTooLong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "text of {} bytes, {TEXT_MAX} are allowed", self.len)
+        write!(f, "string of {} bytes exceeds the limit of {TEXT_MAX} bytes", self.len)
     }
 }
 
 impl core::error::Error for TextTooLong {}
 
-/// Appends one byte.
+/// Appends one byte to `out`.
 pub fn put_u8(out: &mut BytesMut, value: u8) {
     out.put_u8(value);
 }
 
-/// Appends two bytes, unsigned.
+/// Appends a big-endian `u16`.
 pub fn put_u16(out: &mut BytesMut, value: u16) {
     out.put_u16(value);
 }
 
-/// Appends four bytes, unsigned.
+/// Appends a big-endian `u32`.
 pub fn put_u32(out: &mut BytesMut, value: u32) {
     out.put_u32(value);
 }
 
-/// Appends eight bytes, unsigned.
+/// Appends a big-endian `u64`.
 pub fn put_u64(out: &mut BytesMut, value: u64) {
     out.put_u64(value);
 }
 
-/// Appends four bytes, two's complement.
+/// Appends a big-endian `i32` in two's complement.
 pub fn put_i32(out: &mut BytesMut, value: i32) {
     out.put_i32(value);
 }
 
-/// Appends eight bytes, two's complement.
+/// Appends a big-endian `i64` in two's complement.
 pub fn put_i64(out: &mut BytesMut, value: i64) {
     out.put_i64(value);
 }
 
-/// Appends a u16 byte count and the text; on refusal appends nothing.
+/// Appends `text` with a `u16` length prefix.
+///
+/// # Errors
+///
+/// Fails without appending anything if `text` is longer than [`TEXT_MAX`] bytes.
 pub fn put_str16(out: &mut BytesMut, text: &[u8]) -> Result<(), TextTooLong> {
     match u16::try_from(text.len()) {
         Ok(len) if text.len() <= TEXT_MAX => {

@@ -1,4 +1,6 @@
-//! Bytes to frames: the incremental decoder (wire-protocol 2.3 to 2.6).
+//! The incremental decoder for the binary client protocol (wire-protocol 2.3 to 2.6).
+//!
+//! This module splits a byte stream into frames and parses their headers. The `body` module parses the bodies.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -11,53 +13,51 @@ use crate::cursor::{ReadError, Reader};
 use crate::frame::Frame;
 use crate::{FRAME_BODY_MAX, TEXT_MAX};
 
-/// How a peer broke the framing or the layout. There is no resynchronisation: the connection is to be closed.
-///
-/// Offsets count from the start of the frame's body.
+/// A framing or layout error in received bytes. The decoder cannot resynchronize, so the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Violation {
-    /// The type nibble is 0 or 13 to 15.
+    /// The frame type is one of the reserved values: 0, 13, 14 or 15.
     ReservedType {
-        /// The nibble.
+        /// The high four bits of the header byte.
         nibble: u8,
     },
-    /// The Remaining Length does not end with its fourth byte.
+    /// The Remaining Length varint is longer than four bytes.
     LengthTooLong {
-        /// The frame's type.
+        /// The type of the invalid frame.
         kind: FrameKind,
     },
-    /// The Remaining Length is above [`FRAME_BODY_MAX`].
+    /// The Remaining Length exceeds [`FRAME_BODY_MAX`].
     FrameTooLarge {
-        /// The frame's type.
+        /// The type of the invalid frame.
         kind: FrameKind,
-        /// The Remaining Length.
+        /// The declared size of the body in bytes.
         len: u32,
     },
     /// The body ends before or inside a required field.
     Truncated {
-        /// The frame's type.
+        /// The type of the invalid frame.
         kind: FrameKind,
-        /// Where the field begins.
+        /// Byte offset of the field in the body.
         at: u32,
     },
-    /// A text announces more than [`TEXT_MAX`] bytes.
+    /// The length prefix of a string exceeds [`TEXT_MAX`].
     TextTooLong {
-        /// The frame's type.
+        /// The type of the invalid frame.
         kind: FrameKind,
-        /// Where the field begins.
+        /// Byte offset of the field in the body.
         at: u32,
     },
-    /// A text is not UTF-8.
+    /// A string is not valid UTF-8.
     InvalidUtf8 {
-        /// The frame's type.
+        /// The type of the invalid frame.
         kind: FrameKind,
-        /// Where the field begins.
+        /// Byte offset of the field in the body.
         at: u32,
     },
 }
 
 impl Violation {
-    /// A stable word for the cause, for counters.
+    /// Returns a stable snake_case name of the variant, for use in counters.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -82,21 +82,21 @@ impl Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Violation::ReservedType { nibble } => write!(f, "frame type {nibble} does not exist"),
+            Violation::ReservedType { nibble } => write!(f, "invalid frame type {nibble}"),
             Violation::LengthTooLong { kind } => {
-                write!(f, "{kind}: remaining length longer than 4 bytes")
+                write!(f, "{kind}: remaining length field is longer than 4 bytes")
             }
             Violation::FrameTooLarge { kind, len } => {
-                write!(f, "{kind}: remaining length {len} above {FRAME_BODY_MAX}")
+                write!(f, "{kind}: remaining length {len} exceeds the limit of {FRAME_BODY_MAX} bytes")
             }
             Violation::Truncated { kind, at } => {
-                write!(f, "{kind}: body ends inside the field at offset {at}")
+                write!(f, "{kind}: body is truncated in the field at offset {at}")
             }
             Violation::TextTooLong { kind, at } => {
-                write!(f, "{kind}: text at body offset {at} announces more than {TEXT_MAX} bytes")
+                write!(f, "{kind}: string at body offset {at} exceeds the limit of {TEXT_MAX} bytes")
             }
             Violation::InvalidUtf8 { kind, at } => {
-                write!(f, "{kind}: text at body offset {at} is not UTF-8")
+                write!(f, "{kind}: string at body offset {at} is not valid UTF-8")
             }
         }
     }
@@ -104,20 +104,20 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// A complete fixed header.
+/// The parsed fixed header of a frame.
 #[derive(Clone, Copy)]
 struct Header {
     kind: FrameKind,
     flags: Flags,
-    /// Bytes of the header itself.
+    /// Size of the header in bytes, including the Remaining Length.
     header_len: usize,
-    /// Bytes of the whole frame.
+    /// Size of the header plus the body in bytes.
     frame_len: usize,
 }
 
-/// Reads the fixed header (wire-protocol 2.1 and 2.3); none if `bytes` ends inside it.
+/// Parses the fixed header (wire-protocol 2.1 and 2.3). Returns `None` if the header is incomplete.
 fn parse_header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
-    let Some((&first, remaining_length_is_validated)) = bytes.split_first() else {
+    let Some((&first, length_bytes)) = bytes.split_first() else {
         return Ok(None);
     };
     let Some(kind) = FrameKind::from_nibble(first >> 4) else {
@@ -128,7 +128,7 @@ fn parse_header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
         return Ok(Some(Header { kind, flags, header_len: 1, frame_len: 1 }));
     }
     let mut len = 0_usize;
-    for (index, &byte) in remaining_length_is_validated.iter().take(4).enumerate() {
+    for (index, &byte) in length_bytes.iter().take(4).enumerate() {
         len |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
             if len > FRAME_BODY_MAX {
@@ -138,16 +138,20 @@ fn parse_header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
             return Ok(Some(Header { kind, flags, header_len, frame_len: header_len + len }));
         }
     }
-    if remaining_length_is_validated.len() >= 4 { Err(Violation::LengthTooLong { kind }) } else { Ok(None) }
+    if length_bytes.len() >= 4 { Err(Violation::LengthTooLong { kind }) } else { Ok(None) }
 }
 
-/// Reads the body of `frame`, which is exactly one frame with the given header.
+/// Parses the body of `frame`, which must hold exactly one frame, including its header.
 fn parse(frame: &Bytes, header: Header, version: u8) -> Result<Frame, Violation> {
     let mut reader = Reader::with_offset(frame, header.header_len);
     body::read(header.kind, header.flags, version, &mut reader).map_err(|error| Violation::in_body(header.kind, error))
 }
 
-/// Decodes the first frame of `bytes` and how many bytes it takes; none if the frame is incomplete.
+/// Decodes the first frame in `bytes`. Returns the frame and its size in bytes, or `None` if the frame is incomplete.
+///
+/// # Errors
+///
+/// Returns a [`Violation`] if the frame is malformed.
 pub fn decode_one(bytes: &Bytes, version: u8) -> Result<Option<(Frame, usize)>, Violation> {
     match parse_header(bytes)? {
         Some(header) if bytes.len() >= header.frame_len => {
@@ -158,54 +162,59 @@ pub fn decode_one(bytes: &Bytes, version: u8) -> Result<Option<(Frame, usize)>, 
     }
 }
 
-/// Decodes a stream of frames delivered in chunks that end anywhere (wire-protocol 2.6).
+/// Decodes frames from a byte stream that arrives in arbitrary chunks (wire-protocol 2.6).
 ///
-/// `feed` a chunk, then call `next` until it returns `None` or a violation. Frames that lie within one chunk share its
-/// memory; only a frame that spans chunks is gathered in a buffer, which grows with what arrived and not with what was
-/// announced. With nothing buffered the decoder owns no heap memory.
+/// Call [`feed`](Self::feed) with a chunk, then call [`next`](Self::next) until it returns `None` or an error.
+///
+/// A frame that lies within one chunk shares the chunk's memory. A frame that spans chunks is copied into a buffer,
+/// which grows with the received bytes rather than with the declared length. The decoder holds no heap memory while
+/// nothing is buffered.
 #[derive(Clone, Debug)]
 pub struct Decoder {
     version: u8,
-    /// The beginning of a frame that did not end in its chunk. Never a whole frame, except within `next`.
+    /// The start of a frame that spans chunks. Between calls to `next`, this is never a complete frame.
     partial: Vec<u8>,
-    /// What follows `partial`: the unread part of a chunk.
+    /// The unread part of the current chunk, which follows `partial` in the stream.
     chunk: Bytes,
-    /// What follows `chunk`: chunks fed before it was read to the end.
+    /// Bytes that were fed before `chunk` was fully read. They follow `chunk` in the stream.
     backlog: Vec<u8>,
+    /// The violation that stopped the decoder, if any.
     failed: Option<Violation>,
 }
 
 impl Decoder {
-    /// A decoder for frames in the layout of `version`. CONNECT looks the same at every version.
+    /// Creates a decoder for the given protocol version. CONNECT has the same layout in all versions.
     #[must_use]
     pub fn new(version: u8) -> Decoder {
         Decoder { version, partial: Vec::new(), chunk: Bytes::new(), backlog: Vec::new(), failed: None }
     }
 
-    /// Changes the layout, from the next frame that `next` returns on, whenever its bytes were fed.
+    /// Sets the protocol version for all frames that `next` has not returned yet, including buffered ones.
     pub fn set_version(&mut self, version: u8) {
         self.version = version;
     }
 
-    /// The layout in use.
+    /// Returns the protocol version that the decoder uses.
     #[must_use]
     pub fn version(&self) -> u8 {
         self.version
     }
 
-    /// Bytes fed and not yet returned as frames.
+    /// Returns the number of bytes that were fed but not yet returned as frames.
     #[must_use]
     pub fn buffered(&self) -> usize {
         self.partial.len() + self.chunk.len() + self.backlog.len()
     }
 
-    /// Length of the frame whose beginning was fed, as far as its header tells it; 0 if none has begun.
+    /// Returns the total size in bytes that the header of the partially received frame declares, or 0 if there is no
+    /// such frame or its header is incomplete.
     #[must_use]
     pub fn declared_len(&self) -> usize {
         parse_header(&self.partial).ok().flatten().map_or(0, |header| header.frame_len)
     }
 
-    /// Appends received bytes. Copies only if earlier bytes still wait to be read by `next`; ignored after a violation.
+    /// Appends received bytes to the input. They are copied only if `next` has not read all earlier input yet. Does
+    /// nothing after a violation.
     pub fn feed(&mut self, bytes: Bytes) {
         if self.failed.is_some() {
             return;
@@ -217,8 +226,12 @@ impl Decoder {
         }
     }
 
-    /// The next frame; none if more bytes are needed. A violation is final: every later call returns it again.
-    #[allow(clippy::should_implement_trait, reason = "an iterator would have to end, this one resumes after `feed`")]
+    /// Returns the next frame, or `None` if more bytes are needed.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`Violation`] if the frame is malformed. All later calls return the same violation.
+    #[allow(clippy::should_implement_trait, reason = "unlike an iterator, the decoder resumes after `feed`")]
     pub fn next(&mut self) -> Result<Option<Frame>, Violation> {
         if let Some(violation) = self.failed {
             return Err(violation);
@@ -248,7 +261,7 @@ impl Decoder {
                 }
             } else {
                 let header = parse_header(&self.partial)?;
-                // A header is completed byte by byte: how long it is shows only at its last byte.
+                // An incomplete header is copied one byte at a time, because only its last byte reveals its length.
                 let missing = header.map_or(1, |header| header.frame_len - self.partial.len());
                 self.buffer_partial(missing.min(self.chunk.len()), header);
             }
@@ -262,12 +275,14 @@ impl Decoder {
         }
     }
 
-    /// Takes the first `len` bytes of the chunk, and lets go of the chunk if that is all of it.
+    /// Removes and returns the first `len` bytes of the chunk. If no bytes remain, the decoder drops its reference to
+    /// the chunk's memory.
     fn take_chunk(&mut self, len: usize) -> Bytes {
         if len == self.chunk.len() { core::mem::take(&mut self.chunk) } else { self.chunk.split_to(len) }
     }
 
-    /// Moves `len` bytes of the chunk to the end of the partial frame, whose room is at most twice what it holds.
+    /// Moves `len` bytes from the chunk to the end of `partial`. The capacity of `partial` grows to at most twice its
+    /// length, so a large declared length alone cannot cause a large allocation.
     fn buffer_partial(&mut self, len: usize, header: Option<Header>) {
         let bytes = self.take_chunk(len);
         let needed = self.partial.len() + bytes.len();
@@ -313,7 +328,7 @@ mod tests {
         assert_eq!(event.data.as_ptr(), chunk[16..].as_ptr());
         assert!(is_heap_free(&decoder));
         drop(frames);
-        assert!(chunk.is_unique(), "the decoder lets go of the chunk");
+        assert!(chunk.is_unique(), "the decoder must release the chunk");
     }
 
     #[test]
@@ -376,7 +391,7 @@ mod tests {
         assert_eq!(kinds, [Ping, Pong, RecvAck, Pong, Ping]);
         assert!(is_heap_free(&decoder));
 
-        // Here the chunk ends with a frame while later bytes already wait behind it.
+        // The current chunk ends at a frame boundary while the backlog is not empty.
         decoder.feed(Bytes::from_static(&[0x70]));
         decoder.feed(Bytes::from_static(&[0x80]));
         assert_eq!(decoder.next(), Ok(Some(Frame::Ping)));
@@ -407,7 +422,7 @@ mod tests {
         assert_eq!(decoder.next(), Err(violation));
         assert_eq!((decoder.buffered(), decoder.version()), (0, 5));
         assert!(is_heap_free(&decoder));
-        assert_eq!(violation.to_string(), "frame type 0 does not exist");
+        assert_eq!(violation.to_string(), "invalid frame type 0");
     }
 
     #[test]
@@ -417,9 +432,9 @@ mod tests {
         long[1] = 16;
         long.extend_from_slice(&[0, 0, 0, 7]);
         decoder.feed(Bytes::from([&RECVACK[..], &long[..]].concat()));
-        let Ok(Some(Frame::RecvAck(first))) = decoder.next() else { panic!("no frame") };
+        let Ok(Some(Frame::RecvAck(first))) = decoder.next() else { panic!("expected a RECVACK") };
         decoder.set_version(6);
-        let Ok(Some(Frame::RecvAck(second))) = decoder.next() else { panic!("no frame") };
+        let Ok(Some(Frame::RecvAck(second))) = decoder.next() else { panic!("expected a RECVACK") };
         assert_eq!((first.message_seq, second.message_seq), (42, (42 << 32) | 7));
     }
 

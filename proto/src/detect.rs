@@ -1,27 +1,31 @@
-//! Which protocol a connection speaks, from its first bytes (wire-protocol 1.2; no PROXY protocol).
+//! Detects the protocol of a client connection from its first bytes (wire-protocol 1.2).
+//!
+//! This module does not handle PROXY protocol headers.
 
-/// The protocols of a client connection.
+/// A protocol that a client connection can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// Binary frames.
+    /// WuKongIM's binary frames.
     Binary,
-    /// JSON-RPC documents.
+    /// JSON-RPC 2.0, as used by the Easy SDKs.
     JsonRpc,
 }
 
-/// What the first bytes tell.
+/// The result of [`detect()`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Detection {
-    /// Nothing yet: there are no bytes, or only white space. Keep them and ask again with more.
+    /// The input is empty or all whitespace. The caller should buffer it and try again with more bytes.
     NeedMore,
-    /// The protocol, for the life of the connection, and how many leading bytes of white space to skip.
+    /// The protocol for the lifetime of the connection, and the number of leading whitespace bytes to skip.
     Detected(Protocol, usize),
-    /// Neither protocol begins like this: close.
+    /// The input matches neither protocol. The caller must close the connection.
     Violation,
 }
 
-/// Chooses the protocol from all bytes received so far. `{` after optional white space is JSON-RPC; binary begins with
-/// CONNECT at the very first byte.
+/// Detects the protocol from `prefix`, which holds all bytes received so far.
+///
+/// JSON-RPC starts with `{` after optional whitespace. The binary protocol starts with a CONNECT header in the very
+/// first byte.
 #[must_use]
 pub fn detect(prefix: &[u8]) -> Detection {
     let is_whitespace = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
@@ -34,19 +38,19 @@ pub fn detect(prefix: &[u8]) -> Detection {
     }
 }
 
-/// What somebody spoke who spoke neither protocol.
+/// An unsupported protocol that a client tried to use, usually because it connected to the wrong port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ForeignProtocol {
-    /// The beginning of a TLS connection.
+    /// A TLS handshake.
     Tls,
     /// An HTTP request.
     Http,
-    /// Anything else.
+    /// An unrecognized protocol.
     Unknown,
 }
 
 impl ForeignProtocol {
-    /// Guesses from the first bytes, which [`detect()`] refused.
+    /// Guesses the protocol from the first bytes of a connection that [`detect()`] rejected.
     #[must_use]
     pub fn guess(prefix: &[u8]) -> ForeignProtocol {
         let method_len = prefix.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
@@ -57,13 +61,13 @@ impl ForeignProtocol {
         }
     }
 
-    /// For a log: what it was, and what to do.
+    /// Returns a description for the log, with a hint about the correct port.
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            ForeignProtocol::Tls => "TLS, which this port does not speak: wssAddr and tls.tcpAddr do",
-            ForeignProtocol::Http => "HTTP, which this port does not speak: the API has a port of its own",
-            ForeignProtocol::Unknown => "neither CONNECT nor JSON-RPC, with which a session begins",
+            ForeignProtocol::Tls => "TLS on a plaintext port; connect to wssAddr or tls.tcpAddr instead",
+            ForeignProtocol::Http => "HTTP request on the TCP port; use the HTTP API port instead",
+            ForeignProtocol::Unknown => "unknown protocol; expected a binary CONNECT or a JSON-RPC request",
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Frames to bytes: measured first, then written once into the caller's buffer (wire-protocol 2.1 to 2.5).
+//! The encoder for the binary client protocol (wire-protocol 2.1 to 2.5).
+//!
+//! Each frame is encoded in two passes. The first pass measures and validates the body, and the second writes it
+//! directly to the caller's buffer. If a function returns an [`EncodeError`], the buffer is unchanged.
 
 use core::fmt;
 
@@ -10,27 +13,28 @@ use crate::frame::{ConnAck, Connect, Disconnect, Event, Frame, Recv, RecvAck, Se
 use crate::text::Text;
 use crate::{FRAME_BODY_MAX, TEXT_MAX};
 
-/// Why a frame cannot be written at this version. Nothing was appended to the buffer.
+/// The reason why a frame cannot be encoded in the requested protocol version. The output buffer is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EncodeError {
-    /// A text is longer than [`TEXT_MAX`] bytes.
+    /// A string is longer than [`TEXT_MAX`] bytes.
     TextTooLong {
-        /// Which field of the frame.
+        /// The name of the field that holds the string.
         field: &'static str,
-        /// Its length in bytes.
+        /// The length of the string in bytes.
         len: usize,
     },
-    /// The body is larger than [`FRAME_BODY_MAX`].
+    /// The body is larger than [`FRAME_BODY_MAX`] bytes.
     BodyTooLarge {
-        /// Its length in bytes.
+        /// The size of the body in bytes.
         len: usize,
     },
-    /// The sequence number is above `u32::MAX` and the version is below 6: do not deliver (wire-protocol 4.5).
+    /// The message seq exceeds `u32::MAX`, which requires version 6. The message must not be delivered to this client
+    /// (wire-protocol 4.5).
     SeqTooLarge {
-        /// The sequence number.
+        /// The message seq that does not fit.
         seq: u64,
     },
-    /// The setting has the stream bit at a version that puts stream fields on the wire, and there are none.
+    /// A RECV has the stream bit set but no stream fields, and the version (2 to 4) requires them.
     StreamMissing,
 }
 
@@ -38,22 +42,27 @@ impl fmt::Display for EncodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             EncodeError::TextTooLong { field, len } => {
-                write!(f, "{field}: {len} bytes, {TEXT_MAX} are allowed")
+                write!(f, "{field} has {len} bytes, which exceeds the limit of {TEXT_MAX}")
             }
             EncodeError::BodyTooLarge { len } => {
-                write!(f, "body of {len} bytes, {FRAME_BODY_MAX} are allowed")
+                write!(f, "frame body of {len} bytes exceeds the limit of {FRAME_BODY_MAX} bytes")
             }
             EncodeError::SeqTooLarge { seq } => {
-                write!(f, "sequence number {seq} needs protocol version 6")
+                write!(f, "sequence number {seq} requires protocol version 6")
             }
-            EncodeError::StreamMissing => f.write_str("the stream bit is set and there are no stream fields"),
+            EncodeError::StreamMissing => f.write_str("the stream bit is set, but the stream fields are missing"),
         }
     }
 }
 
 impl core::error::Error for EncodeError {}
 
-/// Appends `frame` in the layout of `version`; on refusal appends nothing.
+/// Appends `frame` to `out` in the layout of the given protocol version.
+///
+/// # Errors
+///
+/// Returns an [`EncodeError`] and leaves `out` unchanged if the frame exceeds a limit or cannot be represented in
+/// `version`.
 pub fn encode(frame: &Frame, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     match frame {
         Frame::Connect(body) => emit(body, version, out),
@@ -77,66 +86,69 @@ pub fn encode(frame: &Frame, version: u8, out: &mut BytesMut) -> Result<(), Enco
     }
 }
 
-/// Appends a CONNECT; the layout is the same at every version.
+/// Appends a CONNECT frame. The layout is the same in all versions.
 pub fn encode_connect(frame: &Connect, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, 0, out)
 }
 
-/// Appends a CONNACK in the layout of the negotiated version.
+/// Appends a CONNACK frame in the layout of the negotiated `version`.
 pub fn encode_conn_ack(frame: &ConnAck, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, version, out)
 }
 
-/// Appends a SEND.
+/// Appends a SEND frame in the layout of `version`.
 pub fn encode_send(frame: &Send, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, version, out)
 }
 
-/// Appends a SENDACK.
+/// Appends a SENDACK frame in the layout of `version`.
 pub fn encode_send_ack(frame: &SendAck, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, version, out)
 }
 
-/// Appends a RECV with the setting as given: the caller masks it with [`Setting::for_recv`](crate::Setting::for_recv).
+/// Appends a RECV frame in the layout of `version`. The setting is written unchanged, so the caller must first mask it
+/// with [`Setting::for_recv`](crate::Setting::for_recv).
 pub fn encode_recv(frame: &Recv, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, version, out)
 }
 
-/// Appends a RECVACK.
+/// Appends a RECVACK frame in the layout of `version`.
 pub fn encode_recv_ack(frame: &RecvAck, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, version, out)
 }
 
-/// Appends a PING. Never to a client: some take it for a frame with a length (wire-protocol 4.7).
+/// Appends a PING frame. A server must never send one, because some clients expect a length after the header byte
+/// (wire-protocol 4.7).
 pub fn encode_ping(out: &mut BytesMut) {
     out.put_u8((FrameKind::Ping as u8) << 4);
 }
 
-/// Appends a PONG.
+/// Appends a PONG frame, which is a single byte.
 pub fn encode_pong(out: &mut BytesMut) {
     out.put_u8((FrameKind::Pong as u8) << 4);
 }
 
-/// Appends a DISCONNECT; the layout is the same at every version.
+/// Appends a DISCONNECT frame. The layout is the same in all versions.
 pub fn encode_disconnect(frame: &Disconnect, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, 0, out)
 }
 
-/// Appends a SUB; the layout is the same at every version.
+/// Appends a SUB frame. The layout is the same in all versions.
 pub fn encode_sub(frame: &Sub, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, 0, out)
 }
 
-/// Appends a SUBACK; the layout is the same at every version.
+/// Appends a SUBACK frame. The layout is the same in all versions.
 pub fn encode_sub_ack(frame: &SubAck, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, 0, out)
 }
 
-/// Appends an EVENT; the layout is the same at every version, and clients below 5 do not know it.
+/// Appends an EVENT frame. The layout is the same in all versions, but clients below version 5 cannot decode it.
 pub fn encode_event(frame: &Event, out: &mut BytesMut) -> Result<(), EncodeError> {
     emit(frame, 0, out)
 }
 
+/// Measures and validates the body, then appends the header and the body.
 fn emit<B: Body>(frame: &B, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
     let mut counter = SizeCounter::default();
     frame.write(version, &mut counter);
@@ -155,7 +167,7 @@ fn emit<B: Body>(frame: &B, version: u8, out: &mut BytesMut) -> Result<(), Encod
     Ok(())
 }
 
-/// Appends a Remaining Length in its minimal form (wire-protocol 2.3).
+/// Appends a Remaining Length as the shortest possible varint (wire-protocol 2.3).
 fn put_length(mut len: usize, out: &mut BytesMut) {
     while len > 0x7F {
         out.put_u8((len & 0x7F) as u8 | 0x80);
@@ -164,7 +176,7 @@ fn put_length(mut len: usize, out: &mut BytesMut) {
     out.put_u8(len as u8);
 }
 
-/// Counts what a frame would write, and keeps the first reason why it must not.
+/// The sink of the first pass. It counts the bytes of the body and records the first validation error.
 #[derive(Default)]
 struct SizeCounter {
     len: usize,
@@ -207,7 +219,7 @@ impl Sink for SizeCounter {
     }
 }
 
-/// Writes what was measured before; every number fits.
+/// The sink of the second pass. `SizeCounter` has already validated the fields, so the casts cannot truncate.
 impl Sink for BytesMut {
     fn u8(&mut self, value: u8) {
         self.put_u8(value);

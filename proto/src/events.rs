@@ -1,8 +1,11 @@
-//! The JSON of message events (wire-protocol 8.8): what a producer's payload says, as far as the server acts on it, and what
-//! receivers are told.
+//! Parses and builds the JSON of message events (wire-protocol 8.8).
 //!
-//! A payload is the JSON text of any value, or empty. A text snapshot is `{"kind":"text","text":"…"}`, and what is added to it
-//! `{"kind":"text","delta":"…"}`; every other value stands for itself.
+//! An event updates a message after it was sent, for example with the next words of a streamed text. The *payload* of
+//! an event is any JSON value, or empty. A *snapshot* is the state that results from the payloads so far. Two forms are
+//! interpreted, and all other values are opaque:
+//!
+//! - `{"kind":"text","text":"…"}` is a text snapshot.
+//! - `{"kind":"text","delta":"…"}` is a text delta, which appends to a text snapshot.
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,18 +13,19 @@ use crate::jsonrpc::fields::{RawField, read_fields};
 use crate::jsonrpc::writer::{object, put_escaped};
 use crate::text::Text;
 
-/// Whether it is the text of one JSON value.
+/// Returns `true` if `text` is exactly one valid JSON value.
 #[must_use]
 pub fn is_json(text: &[u8]) -> bool {
     serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }
 
-/// The members of an object with these names; nothing is there in any other value.
+/// Returns the named fields of a JSON object. If `json` is not an object, all fields are absent.
 fn fields_or_absent<'a, const N: usize>(json: &'a Bytes, names: &'static [&'static str; N]) -> [RawField<'a>; N] {
     let text = core::str::from_utf8(json).unwrap_or_default();
     read_fields(json, text, names).unwrap_or([RawField { document: json, json: None }; N])
 }
 
+/// Returns the string field `names[1]` if the field `names[0]` has the value `"text"`.
 fn text_field(json: &Bytes, names: &'static [&'static str; 2]) -> Option<Text> {
     let [kind, text] = fields_or_absent(json, names);
     if !kind.string().is_ok_and(|kind| kind == "text") {
@@ -30,19 +34,19 @@ fn text_field(json: &Bytes, names: &'static [&'static str; 2]) -> Option<Text> {
     text.non_null().and_then(|_| text.string().ok())
 }
 
-/// What a payload adds to a text.
+/// Returns the text that a text delta appends, or `None` if `payload` is not a text delta.
 #[must_use]
 pub fn parse_delta(payload: &Bytes) -> Option<Text> {
     text_field(payload, &["kind", "delta"])
 }
 
-/// The text of a text snapshot.
+/// Returns the text of a text snapshot, or `None` if `snapshot` has another form.
 #[must_use]
 pub fn parse_text(snapshot: &Bytes) -> Option<Text> {
     text_field(snapshot, &["kind", "text"])
 }
 
-/// The member `cmd` of a command's payload, by which back ends name their commands.
+/// Returns the string field `cmd` of a command message's payload, if present. Backends put the command name there.
 #[must_use]
 pub fn command_name(payload: &Bytes) -> Option<Text> {
     let [name] = fields_or_absent(payload, &["cmd"]);
@@ -52,7 +56,7 @@ pub fn command_name(payload: &Bytes) -> Option<Text> {
 const TEXT_PREFIX: &[u8] = br#"{"kind":"text","text":""#;
 const TEXT_SUFFIX: &[u8] = br#""}"#;
 
-/// A text as its snapshot.
+/// Returns the JSON of a text snapshot that holds `text`.
 #[must_use]
 pub fn text_snapshot(text: &str) -> Bytes {
     let mut builder = SnapshotBuilder::default();
@@ -60,16 +64,17 @@ pub fn text_snapshot(text: &str) -> Bytes {
     builder.snapshot()
 }
 
-/// A snapshot that payloads are added to.
+/// Builds a snapshot by applying event payloads in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotBuilder {
-    /// Without its end, if it is a text.
+    /// The JSON of the snapshot. A text snapshot lacks `TEXT_SUFFIX` here, so that deltas can be appended in place.
     json: BytesMut,
+    /// Whether the snapshot is a text snapshot.
     is_text: bool,
 }
 
 impl SnapshotBuilder {
-    /// Goes on from a snapshot; an empty one is none.
+    /// Creates a builder that continues from an existing snapshot. Empty bytes mean that there is no snapshot yet.
     #[must_use]
     pub fn from_snapshot(snapshot: &Bytes) -> SnapshotBuilder {
         let mut builder = SnapshotBuilder::default();
@@ -80,8 +85,10 @@ impl SnapshotBuilder {
         builder
     }
 
-    /// A text is added to the text, every other payload takes the place of what was there. False: the snapshot would be longer than
-    /// `most` bytes, and stays as it is.
+    /// Applies a payload. A text delta is appended to a text snapshot, or starts a new one. Any other payload replaces
+    /// the snapshot.
+    ///
+    /// Returns `false` and leaves the snapshot unchanged if the result would exceed `bytes_max` bytes.
     pub fn add(&mut self, payload: &Bytes, bytes_max: usize) -> bool {
         let Some(text) = parse_delta(payload) else {
             let fits = payload.len() <= bytes_max;
@@ -115,32 +122,32 @@ impl SnapshotBuilder {
         put_escaped(&mut self.json, text);
     }
 
-    /// As it is now; empty if there is nothing.
+    /// Returns the JSON of the current snapshot, or empty bytes if there is none.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
         [&self.json[..], if self.is_text { TEXT_SUFFIX } else { b"" }].concat().into()
     }
 
-    /// Bytes of the snapshot.
+    /// Returns the size of the current snapshot in bytes.
     #[must_use]
-    #[allow(clippy::len_without_is_empty, reason = "nobody asks")]
+    #[allow(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
     pub fn len(&self) -> usize {
         self.json.len() + if self.is_text { TEXT_SUFFIX.len() } else { 0 }
     }
 }
 
-/// What the payload of an event that ends something says.
+/// The fields of the payload of a terminal event, such as `stream.close` or `stream.error`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndPayload {
-    /// A number or its digits; 0 for anything else.
+    /// The field `end_reason`, given as a number or a decimal string. 0 if it is absent or invalid.
     pub reason: u8,
-    /// Empty if there is none.
+    /// The field `error`. Empty if it is absent or not a string.
     pub error: Text,
-    /// JSON text; empty if there is none.
+    /// The raw JSON of the field `snapshot`. Empty if it is absent or null.
     pub snapshot: Bytes,
 }
 
-/// Reads the payload of an event that ends something.
+/// Parses the payload of a terminal event. Absent and invalid fields get their default values.
 #[must_use]
 pub fn parse_end_payload(payload: &Bytes) -> EndPayload {
     let [reason, error, snapshot] = fields_or_absent(payload, &["end_reason", "error", "snapshot"]);
@@ -152,7 +159,9 @@ pub fn parse_end_payload(payload: &Bytes) -> EndPayload {
     }
 }
 
-/// A payload with the member `snapshot` before its others. What is no object has no members, and stays as it is.
+/// Returns `payload` with `snapshot` inserted as its first field.
+///
+/// An empty or `null` payload is treated as `{}`. Any other payload that is not an object is returned unchanged.
 #[must_use]
 pub fn with_snapshot(payload: &Bytes, snapshot: &Bytes) -> Bytes {
     let rest = payload.trim_ascii_start();
@@ -166,24 +175,33 @@ pub fn with_snapshot(payload: &Bytes, snapshot: &Bytes) -> Bytes {
     [b"{\"snapshot\":", &snapshot[..], comma, fields].concat().into()
 }
 
-/// What receivers are told of an event: the Data of an EVENT.
+/// The content of an EVENT frame's Data field, which recipients get as a JSON object (wire-protocol 8.8).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventData {
+    /// The `client_msg_no` of the message that the event updates.
     pub client_msg_no: Text,
+    /// The ID of the message's channel.
     pub channel_id: Text,
+    /// The type of the message's channel (wire-protocol 6.4).
     pub channel_type: u8,
+    /// The uid of the sender.
     pub from_uid: Text,
+    /// The ID of the message that the event updates.
     pub message_id: i64,
+    /// The name of the lane, which is one of the message's independent event streams.
     pub event_key: Text,
+    /// The message's event sequence number, which only durable events advance.
     pub msg_event_seq: u64,
+    /// The status of the lane after this event, such as `open`.
     pub stream_status: &'static str,
+    /// The visibility that the producer specified. Omitted from the JSON if empty.
     pub visibility: Text,
-    /// JSON text, or empty.
+    /// The raw JSON of the event's payload. Omitted from the JSON if empty.
     pub payload: Bytes,
 }
 
 impl EventData {
-    /// The JSON text.
+    /// Serializes the fields as a JSON object.
     #[must_use]
     pub fn to_json(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(256 + self.payload.len());

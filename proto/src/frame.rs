@@ -1,6 +1,6 @@
-//! The frames clients and server exchange (wire-protocol 4), independent of their layout at each version.
+//! The frames that clients and the server exchange (wire-protocol 4), independent of the protocol version.
 //!
-//! A field that a version does not carry is its default after decoding and is not written by encoding.
+//! If a version lacks a field, the decoder sets the field to its default value and the encoder omits it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,25 +8,37 @@ use serde::{Deserialize, Serialize};
 use crate::codes::{Flags, FrameKind, ReasonCode, Setting};
 use crate::text::Text;
 
-/// Any frame.
+/// A frame of the client protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
+    /// A client's login request.
     Connect(Connect),
+    /// The server's response to CONNECT.
     ConnAck(ConnAck),
+    /// A message from a client to a channel.
     Send(Send),
+    /// The server's response to SEND.
     SendAck(SendAck),
+    /// A message that the server delivers to a client.
     Recv(Recv),
+    /// A client's acknowledgment of RECV.
     RecvAck(RecvAck),
+    /// A client's keepalive request, which has no body (wire-protocol 4.7).
     Ping,
+    /// The server's response to PING, which has no body (wire-protocol 4.7).
     Pong,
+    /// The end of a session.
     Disconnect(Disconnect),
+    /// A client's request to subscribe to or unsubscribe from a data channel.
     Sub(Sub),
+    /// The server's response to SUB.
     SubAck(SubAck),
+    /// An update to a message, from the server to a client.
     Event(Event),
 }
 
 impl Frame {
-    /// Which frame this is.
+    /// Returns the type of this frame.
     #[must_use]
     pub fn kind(&self) -> FrameKind {
         match self {
@@ -46,207 +58,210 @@ impl Frame {
     }
 }
 
-/// CONNECT, client to server: opens a session (wire-protocol 4.1). Same layout at every version.
+/// CONNECT, client to server: logs in and opens a session (wire-protocol 4.1). The layout is the same in all versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Connect {
-    /// Header flags; without meaning here.
+    /// The header flags, which have no meaning for this frame.
     pub flags: Flags,
-    /// Protocol version the client wants; 0 in JSON-RPC: it names none, which means the newest.
+    /// The requested protocol version. In JSON-RPC, 0 means that the client gave no version and gets the newest one.
     pub version: u8,
-    /// Kind of device: 0 app, 1 web, 2 PC, 99 system; any value is accepted.
+    /// The device type: 0 app, 1 web, 2 PC, 99 system. Other values are also accepted.
     pub device_flag: u8,
-    /// Unique per device; may be empty.
+    /// An ID that is unique to the device. May be empty.
     pub device_id: Text,
-    /// The user.
+    /// The ID of the user who logs in.
     pub uid: Text,
-    /// The user's token; may be empty.
+    /// The user's login token. May be empty.
     pub token: Text,
-    /// The client's clock in milliseconds; some clients send seconds.
+    /// The client's clock in Unix milliseconds. Some clients send seconds instead.
     pub client_timestamp: i64,
-    /// Base64 of the client's X25519 public key.
+    /// The client's X25519 public key in base64.
     pub client_key: Text,
 }
 
-/// CONNACK, server to client: the answer to CONNECT (wire-protocol 4.2).
+/// CONNACK, server to client: the response to CONNECT (wire-protocol 4.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnAck {
-    /// The negotiated version; its presence is header bit 0, which the server sets if and only if the client's version
-    /// is at least 4.
+    /// The negotiated protocol version. The server includes it if and only if the client's version is at least 4.
+    /// Header bit 0 indicates its presence.
     pub server_version: Option<u8>,
-    /// Server milliseconds minus the client's timestamp; 0 on failure.
+    /// The server's clock in milliseconds minus `client_timestamp`. 0 if the login failed.
     pub time_diff: i64,
-    /// 1 on success.
+    /// The result of the login: [`ReasonCode::SUCCESS`], or the reason for the rejection.
     pub reason: ReasonCode,
-    /// Base64 of the server's X25519 public key; empty on failure or without encryption.
+    /// The server's X25519 public key in base64. Empty if the login failed or the connection is not encrypted.
     pub server_key: Text,
-    /// 16 ASCII characters, the initialisation vector; empty as `server_key`.
+    /// The AES initialization vector, as 16 ASCII characters. Empty if `server_key` is empty.
     pub salt: Text,
-    /// The node that holds the connection; on the wire from version 4.
+    /// The ID of the node that accepted the connection. Present since version 4.
     pub node_id: u64,
 }
 
-/// SEND, client to server: a message (wire-protocol 4.3).
+/// SEND, client to server: sends a message to a channel (wire-protocol 4.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Send {
-    /// Header flags.
+    /// The header flags, which control how the message is stored and counted.
     pub flags: Flags,
-    /// Setting bits.
+    /// The setting bits, which also determine the optional fields of the frame.
     pub setting: Setting,
-    /// Client counter, echoed in SENDACK; not monotonic on a connection.
+    /// A number that the client chooses and the SENDACK echoes. It need not increase within a connection.
     pub client_seq: u32,
-    /// The idempotency key; may be empty.
+    /// The sender's idempotency key for the message. May be empty.
     pub client_msg_no: Text,
-    /// On the wire at versions 2 to 4 if a stream bit, new or legacy, is set.
+    /// The stream that the message belongs to. Present in versions 2 to 4 if either stream bit is set.
     pub stream_no: Text,
-    /// For person channels the peer's uid.
+    /// The destination channel. In a person channel, this is the recipient's uid.
     pub channel_id: Text,
-    /// Specification section 6.4.
+    /// The channel type, such as 1 for a person channel or 2 for a group (wire-protocol 6.4).
     pub channel_type: u8,
-    /// Seconds, 0 for never; on the wire from version 3.
+    /// The lifetime of the message in seconds, or 0 if it never expires. Present since version 3.
     pub expire: u32,
-    /// Expire is not on the wire although the version has it: the client had not read CONNACK yet, from which it learns the version.
-    /// It repeats the message as soon as it has.
+    /// Whether the frame omits `expire` although the negotiated version has that field.
+    ///
+    /// This happens if a client sends before it has read CONNACK, from which it learns the version. The client resends
+    /// the message after it has read CONNACK.
     pub before_connack: bool,
-    /// The signature; empty without encryption.
+    /// The signature of the message (wire-protocol 7.3). Empty if the message is not encrypted.
     pub msg_key: Text,
-    /// On the wire if the topic bit is set.
+    /// The topic of the message. Present if [`Setting::TOPIC`] is set.
     pub topic: Text,
-    /// Opaque here.
+    /// The message content, possibly encrypted. The codec does not interpret it.
     pub payload: Bytes,
 }
 
-/// SENDACK, server to client: the outcome of a SEND (wire-protocol 4.4).
+/// SENDACK, server to client: the result of a SEND (wire-protocol 4.4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SendAck {
-    /// Header flags, mirrored from the SEND.
+    /// The header flags, copied from the SEND.
     pub flags: Flags,
-    /// The server's id of the message.
+    /// The message ID that the server assigned.
     pub message_id: i64,
-    /// Echo.
+    /// The `client_seq` of the SEND.
     pub client_seq: u32,
-    /// Position in the channel; 0 when refused or not stored. Up to `u32::MAX` below version 6.
+    /// The message's sequence number in its channel, or 0 if the message was rejected or not stored. At most `u32::MAX`
+    /// below version 6.
     pub message_seq: u64,
-    /// 1 if accepted.
+    /// [`ReasonCode::SUCCESS`] if the message was accepted, otherwise the reason for the rejection.
     pub reason: ReasonCode,
-    /// Echo; on the wire from version 6, if not empty.
+    /// The `client_msg_no` of the SEND. Present since version 6, unless it is empty.
     pub client_msg_no: Text,
 }
 
-/// RECV, server to client: a message (wire-protocol 4.5).
+/// RECV, server to client: delivers a message (wire-protocol 4.5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recv {
-    /// Header flags.
+    /// The header flags of the message.
     pub flags: Flags,
-    /// Setting bits; see [`Setting::for_recv`].
+    /// The setting bits of the message, masked with [`Setting::for_recv`].
     pub setting: Setting,
-    /// The signature; empty without encryption.
+    /// The signature of the message (wire-protocol 7.3). Empty if the message is not encrypted.
     pub msg_key: Text,
-    /// The sender; empty for the built-in system account.
+    /// The sender's uid. Empty for the built-in system account.
     pub from_uid: Text,
-    /// For person channels the peer as this recipient sees it.
+    /// The channel of the message. In a person channel, this is the uid of the recipient's chat partner.
     pub channel_id: Text,
-    /// Specification section 6.4.
+    /// The channel type, such as 1 for a person channel or 2 for a group (wire-protocol 6.4).
     pub channel_type: u8,
-    /// Seconds, 0 for never; on the wire from version 3.
+    /// The lifetime of the message in seconds, or 0 if it never expires. Present since version 3.
     pub expire: u32,
-    /// The sender's idempotency key.
+    /// The sender's idempotency key for the message.
     pub client_msg_no: Text,
-    /// On the wire at versions 2 to 4 if the stream bit is set.
+    /// The stream fields. Present in versions 2 to 4 if [`Setting::STREAM`] is set.
     pub stream: Option<StreamFields>,
-    /// The server's id of the message.
+    /// The message ID that the server assigned.
     pub message_id: i64,
-    /// Position in the channel. Up to `u32::MAX` below version 6.
+    /// The message's sequence number in its channel. At most `u32::MAX` below version 6.
     pub message_seq: u64,
-    /// Seconds since the epoch.
+    /// The server's timestamp of the message, in Unix seconds.
     pub timestamp: i32,
-    /// On the wire if the topic bit is set.
+    /// The topic of the message. Present if [`Setting::TOPIC`] is set.
     pub topic: Text,
-    /// Opaque here.
+    /// The message content, possibly encrypted. The codec does not interpret it.
     pub payload: Bytes,
 }
 
-/// The stream fields of RECV at versions 2 to 4 (wire-protocol 4.5).
+/// The stream fields of a RECV in versions 2 to 4 (wire-protocol 4.5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamFields {
-    /// 0 start, 1 middle, 2 end.
+    /// The part of the stream: 0 start, 1 middle, 2 end.
     pub flag: u8,
-    /// Which stream.
+    /// The name that identifies the stream (StreamNo).
     pub no: Text,
-    /// Position in the stream.
+    /// The position of this item in the stream (StreamId).
     pub id: u64,
 }
 
-/// RECVACK, client to server: a RECV was handled (wire-protocol 4.6).
+/// RECVACK, client to server: acknowledges a RECV (wire-protocol 4.6).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecvAck {
-    /// Header flags; some clients repeat those of the RECV.
+    /// The header flags. Some clients copy them from the RECV.
     pub flags: Flags,
-    /// The message.
+    /// The ID of the acknowledged message.
     pub message_id: i64,
-    /// Its position. Up to `u32::MAX` below version 6.
+    /// The sequence number of the acknowledged message. At most `u32::MAX` below version 6.
     pub message_seq: u64,
 }
 
-/// DISCONNECT, usually server to client: the session ends (wire-protocol 4.8).
+/// DISCONNECT, usually server to client: ends the session (wire-protocol 4.8).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disconnect {
-    /// Header flags; without meaning here.
+    /// The header flags, which have no meaning for this frame.
     pub flags: Flags,
-    /// 12 when kicked.
+    /// The reason why the session ends, such as [`ReasonCode::CONNECT_KICK`].
     pub reason: ReasonCode,
-    /// For humans; may be empty.
+    /// A human-readable explanation. May be empty.
     pub text: Text,
 }
 
-/// SUB, client to server: (un)subscribes a data channel (wire-protocol 4.9).
+/// SUB, client to server: subscribes to or unsubscribes from a data channel (wire-protocol 4.9).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sub {
-    /// Header flags; without meaning here.
+    /// The header flags, which have no meaning for this frame.
     pub flags: Flags,
-    /// Setting bits; without effect on the layout here.
+    /// The setting bits, which do not affect the layout of this frame.
     pub setting: Setting,
-    /// Echoed in SUBACK; may be empty.
+    /// A request ID that the SUBACK echoes. May be empty.
     pub sub_no: Text,
-    /// The channel, possibly with a `?query`.
+    /// The channel ID, optionally followed by `?query`.
     pub channel_id: Text,
-    /// Specification section 6.4.
+    /// The channel type (wire-protocol 6.4).
     pub channel_type: u8,
-    /// 0 subscribe, 1 unsubscribe.
+    /// The operation: 0 subscribe, 1 unsubscribe.
     pub action: u8,
-    /// JSON object text, or empty.
+    /// The subscription parameters as a JSON object. May be empty.
     pub param: Text,
 }
 
-/// SUBACK, server to client: the outcome of a SUB (wire-protocol 4.10).
+/// SUBACK, server to client: the result of a SUB (wire-protocol 4.10).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubAck {
-    /// Header flags; without meaning here.
+    /// The header flags, which have no meaning for this frame.
     pub flags: Flags,
-    /// Echo.
+    /// The `sub_no` of the SUB.
     pub sub_no: Text,
-    /// Echo, without the query.
+    /// The `channel_id` of the SUB, without the query.
     pub channel_id: Text,
-    /// Echo.
+    /// The `channel_type` of the SUB.
     pub channel_type: u8,
-    /// Echo.
+    /// The `action` of the SUB.
     pub action: u8,
-    /// 1 on success.
+    /// [`ReasonCode::SUCCESS`], or the reason for the rejection.
     pub reason: ReasonCode,
 }
 
-/// EVENT, server to client: something happened in a stream or application (wire-protocol 4.11).
+/// EVENT, server to client: a stream event or an application-defined event (wire-protocol 4.11).
 ///
-/// For connections at version 5 or later; older codecs fail on it (wire-protocol 8.8).
+/// The server sends it only in version 5 and later, because older clients fail to decode it (wire-protocol 8.8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Header flags; without meaning here.
+    /// The header flags, which have no meaning for this frame.
     pub flags: Flags,
-    /// May be empty.
+    /// The event ID. May be empty.
     pub id: Text,
-    /// The Type field, such as `stream.delta`.
+    /// The event type (the Type field), such as `stream.delta`.
     pub kind: Text,
-    /// Milliseconds as the producer gave them.
+    /// The timestamp that the producer supplied, in milliseconds.
     pub timestamp: i64,
-    /// JSON text, never encrypted; opaque here.
+    /// The event data as JSON, which is never encrypted. See [`EventData`](crate::events::EventData).
     pub data: Bytes,
 }

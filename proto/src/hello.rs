@@ -1,23 +1,24 @@
-//! The handshake on each stream between two nodes, and the sign of life on an open one (cluster-and-raft 4.20).
+//! The handshake that opens each stream between two nodes, and the transport messages on an open stream
+//! (cluster-and-raft 4.20).
 //!
-//! D dialled, A accepted:
+//! A *link* between two nodes has one stream per traffic class. On each stream, the dialer (D) and the acceptor (A)
+//! exchange these messages:
 //!
 //! ```text
-//! D -> A   hello
-//! A -> D   hello                              or refused
-//! D -> A   authenticator "dial"               or refused
-//! A -> D   authenticator "accept"             or refused
-//! A -> D   (empty: welcome)                   or refused
+//! D -> A   Hello
+//! A -> D   Hello                     or Refused
+//! D -> A   Authenticator ("dial")    or Refused
+//! A -> D   Authenticator ("accept")  or Refused
+//! A -> D   Welcome (empty)           or Refused
 //! ```
 //!
-//! An authenticator is HMAC-SHA256, keyed with the secret of the cluster, of [`transcript`]: the side's word and both
-//! hellos as they were sent. Each hello has a nonce of its own, so nothing can be used again. After the welcome both sides
-//! send frames of the links above, each a message of its own, and pings.
+//! An authenticator is the HMAC-SHA256 of the [`transcript`], keyed with the cluster secret. The transcript holds a
+//! label for the side and the exact bytes of both hellos. Each hello has a fresh nonce, which prevents replay. The
+//! dialer authenticates first, so an attacker who can only reach the port gets no data for guessing the secret offline.
+//! After the welcome, both sides send pings and link frames, one frame per message.
 //!
-//! D proves first, so whoever merely reaches the port gets nothing against which to try secrets.
-//!
-//! An enquiry has bare nonces in place of the hellos, and after the welcome one question and its answer. A hello is longer than a nonce,
-//! so no authenticator of the one serves for the other.
+//! A node RPC stream uses bare nonces instead of hellos, and carries one request and one response after the welcome. A
+//! hello is longer than a nonce, so an authenticator for one kind of stream is never valid for the other.
 
 use crate::text::Text;
 use alloc::string::String;
@@ -26,57 +27,64 @@ use bytes::Bytes;
 use core::fmt;
 use prost::Message;
 
-/// Versions of the frames between nodes that this build speaks.
+/// The oldest version of the node-to-node wire format that this build supports.
 pub const WIRE_VERSION_MIN: u16 = 2;
-/// The newest of them.
+/// The newest version of the node-to-node wire format that this build supports.
 pub const WIRE_VERSION_MAX: u16 = 2;
-/// Shards of a node at most (decisions A5).
+/// The maximum number of shards per node (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
-/// Classes of a link.
+/// The number of traffic classes of a link. Each class has its own stream.
 pub const LINK_CLASSES: u8 = 4;
-/// Bytes of a handshake message at most.
+/// The maximum size of a handshake message in bytes.
 pub const HANDSHAKE_MAX: usize = 1024;
-/// First byte of what the transport says itself on an open stream. Frames begin with their format, which is never this.
+/// The first byte of a transport message, such as a ping. A link frame starts with its format byte, which never has
+/// this value.
 pub const TRANSPORT_PREFIX: u8 = 0xFF;
-/// On the control stream: this end wants a new link. The other one answers, so both know that no process has died.
+/// Asks the peer to replace the link. Sent on the control stream. The peer responds with [`RESET_ACK`], so both sides
+/// know that neither process has crashed.
 pub const RESET_REQUEST: &[u8] = &[TRANSPORT_PREFIX, 0x10, 1];
-/// The answer; whoever gets it closes the link.
+/// The response to [`RESET_REQUEST`]. The node that receives it closes the link.
 pub const RESET_ACK: &[u8] = &[TRANSPORT_PREFIX, 0x10, 2];
-/// On the control stream: this process was asked to stop. It changes only what the other end says when the link ends.
+/// Announces that this process is shutting down. Sent on the control stream. It affects only the reason that the peer
+/// reports when the link closes.
 pub const STOPPING: &[u8] = &[TRANSPORT_PREFIX, 0x10, 3];
 
+/// The highest valid node ID.
 const NODE_MAX: u32 = 1023;
+/// The maximum length of a refusal reason in characters. Longer reasons are truncated.
 const REASON_MAX: usize = 300;
 
-/// Who opens a stream, for what.
+/// The first message from each side of a stream. It identifies the sender and the purpose of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The cluster that the node belongs to.
+    /// The ID of the sender's cluster.
     pub cluster: u128,
-    /// 1..=1023.
+    /// The sender's node ID, from 1 to 1023.
     pub node: u16,
-    /// Its data directory.
+    /// The ID of the sender's data directory.
     pub store: u128,
-    /// Counts the starts of that store.
+    /// The sender's incarnation, which increases each time a process starts on that data directory.
     pub incarnation: u64,
-    /// 1..=16.
+    /// The sender's number of shards, from 1 to [`SHARDS_MAX`].
     pub shards: u8,
-    /// The oldest version that it speaks.
+    /// The oldest wire version that the sender supports.
     pub wire_min: u16,
-    /// Not below `wire_min`.
+    /// The newest wire version that the sender supports. At least `wire_min`.
     pub wire_max: u16,
-    /// Class of the stream, 0..=2.
+    /// The traffic class of the stream. Less than [`LINK_CLASSES`].
     pub class: u8,
-    /// Counts the links that the dialling process opened: the streams of one link have one number.
+    /// The number of the link among those that the dialing process has opened. All streams of a link have the same
+    /// number.
     pub link: u64,
-    /// Fingerprint of the settings that must be equal at all nodes. It is keyed with the secret, so the accepting side says 0.
+    /// A fingerprint of the settings that must be equal on all nodes. The acceptor sends 0, because the fingerprint is
+    /// keyed with the cluster secret and the dialer is not authenticated yet.
     pub settings: u64,
-    /// Random, new for each stream.
+    /// Random bytes, generated for each stream.
     pub nonce: [u8; 32],
 }
 
 impl Hello {
-    /// As it is sent.
+    /// Encodes the hello as protobuf.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let split = |v: u128| ((v >> 64) as u64, v as u64);
@@ -99,57 +107,59 @@ impl Hello {
         message.encode_to_vec().into()
     }
 
-    /// Reads one.
+    /// Decodes and validates a hello.
     ///
     /// # Errors
-    /// No hello, or one of a node that cannot be.
+    ///
+    /// Returns [`Malformed`] if `bytes` is not a hello or a field is out of range.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let m = HelloMessage::decode(bytes).map_err(|_| Malformed("a hello"))?;
+        let m = HelloMessage::decode(bytes).map_err(|_| Malformed("hello message"))?;
         let join = |high, low| (u128::from(high) << 64) | u128::from(low);
-        let to_u16 = |v: u32| u16::try_from(v).map_err(|_| Malformed("a wire version"));
+        let to_u16 = |v: u32| u16::try_from(v).map_err(|_| Malformed("wire version"));
         let hello = Self {
             cluster: join(m.cluster_high, m.cluster_low),
             node: u16::try_from(m.node)
                 .ok()
                 .filter(|n| (1..=NODE_MAX).contains(&u32::from(*n)))
-                .ok_or(Malformed("a node id"))?,
+                .ok_or(Malformed("node id"))?,
             store: join(m.store_high, m.store_low),
             incarnation: m.incarnation,
             shards: u8::try_from(m.shards)
                 .ok()
                 .filter(|n| (1..=SHARDS_MAX).contains(n))
-                .ok_or(Malformed("a number of shards"))?,
+                .ok_or(Malformed("shard count"))?,
             wire_min: to_u16(m.wire_min)?,
             wire_max: to_u16(m.wire_max)?,
-            class: u8::try_from(m.class).ok().filter(|n| *n < LINK_CLASSES).ok_or(Malformed("a class"))?,
+            class: u8::try_from(m.class).ok().filter(|n| *n < LINK_CLASSES).ok_or(Malformed("link class"))?,
             link: m.link,
             settings: m.settings,
-            nonce: m.nonce.as_ref().try_into().map_err(|_| Malformed("a nonce"))?,
+            nonce: m.nonce.as_ref().try_into().map_err(|_| Malformed("nonce"))?,
         };
         if hello.wire_min > hello.wire_max {
-            return Err(Malformed("a range of wire versions"));
+            return Err(Malformed("wire version range"));
         }
         Ok(hello)
     }
 }
 
-/// The highest version that both speak.
+/// Returns the highest wire version that both nodes support, or `None` if their ranges do not overlap.
 #[must_use]
 pub fn common_wire_version(a: &Hello, b: &Hello) -> Option<u16> {
     let highest = a.wire_max.min(b.wire_max);
     (highest >= a.wire_min.max(b.wire_min)).then_some(highest)
 }
 
-/// Which side proves that it has the secret.
+/// The side of a stream that produces an authenticator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Who dialled.
+    /// The node that opened the connection.
     Dial,
-    /// Who was dialled.
+    /// The node that accepted the connection.
     Accept,
 }
 
-/// What an authenticator covers: the encoded hellos as they were sent.
+/// Returns the HMAC input for the authenticator of `side`: a label and both encoded hellos, each with a length prefix.
+/// The hellos must be exactly the bytes that were sent.
 #[must_use]
 pub fn transcript(side: Side, dialer_hello: &[u8], acceptor_hello: &[u8]) -> Vec<u8> {
     let label: &[u8] = match side {
@@ -164,9 +174,10 @@ pub fn transcript(side: Side, dialer_hello: &[u8], acceptor_hello: &[u8]) -> Vec
     out
 }
 
+/// Defines `RefusalCode` and its conversion from the wire value.
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// Why a stream is refused. Numbers are on the wire.
+        /// The reason why a node rejects a stream. The discriminants are the wire values.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum RefusalCode { $($(#[$doc])* $name = $number,)* }
 
@@ -179,40 +190,40 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// A reason that this version does not know, or a message that nobody should send.
+    /// An unexpected message, or a code that this build does not know.
     Other = 1,
     /// The nodes belong to different clusters.
     ClusterMismatch = 2,
-    /// Another node than the one that was dialled answered.
+    /// The node that responded is not the node that was dialed.
     WrongNode = 3,
     /// The node is not among the configured peers.
     UnknownNode = 4,
-    /// No version that both speak.
+    /// The nodes have no wire version in common.
     NoCommonVersion = 5,
-    /// The authenticator is wrong.
+    /// The authenticator is invalid, so the nodes have different cluster secrets.
     WrongSecret = 6,
-    /// A process of that store with a higher incarnation has been seen.
+    /// A higher incarnation of the same data directory has already been seen.
     OldIncarnation = 7,
-    /// The store is known under another node id: a copied data directory.
+    /// The data directory is already known under another node ID, so it must have been copied.
     DuplicateStore = 8,
-    /// The node is linked with another store.
+    /// The node's data directory differs from the one in the cluster membership or on an existing link.
     StoreMismatch = 9,
-    /// Both ends are one node.
+    /// The node has connected to itself.
     SelfConnection = 10,
-    /// A newer link of the same process is there, or this one has the class already.
+    /// A newer link from the same process exists, or the link already has a stream of this class.
     OldLink = 11,
-    /// Too many handshakes at one time, or the node stops.
+    /// Too many handshakes are in progress, or the node is shutting down.
     Busy = 12,
-    /// Settings differ that must be equal.
+    /// The nodes differ in settings that must be equal across the cluster.
     SettingsMismatch = 13,
 }
 
-/// A refusal with its reason in words, for the operator of the other side.
+/// The rejection of a stream, which is sent to the other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// For programs.
+    /// The machine-readable cause.
     pub code: RefusalCode,
-    /// For people.
+    /// An explanation for the operator of the other node.
     pub reason: Text,
 }
 
@@ -222,29 +233,29 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// One message of the handshake.
+/// A message of the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Handshake {
-    /// The encoded hello, undecoded: authenticators cover these very bytes.
+    /// Starts the handshake for a link stream.
     Hello {
-        /// [`Hello::encode`].
+        /// The output of [`Hello::encode`]. It stays encoded, because the authenticators cover these exact bytes.
         hello: Bytes,
     },
-    /// In place of a hello: the stream is for one question, and no part of a link.
+    /// Starts the handshake for a node RPC stream, which carries one request and is not part of a link.
     NodeRpc {
-        /// Random, new for each stream.
+        /// Random bytes, generated for each stream.
         nonce: [u8; 32],
     },
-    /// A side's proof.
+    /// An HMAC of the [`transcript`], which proves that the sender knows the cluster secret.
     Authenticator(Bytes),
-    /// The stream is open.
+    /// Completes the handshake. The stream is now open.
     Welcome,
-    /// The stream ends.
+    /// Aborts the handshake. The stream is then closed.
     Refused(Refusal),
 }
 
 impl Handshake {
-    /// As it is sent.
+    /// Encodes the message as protobuf. A refusal reason is truncated to 300 characters.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut message = HandshakeMessage::default();
@@ -265,15 +276,16 @@ impl Handshake {
         message.encode_to_vec().into()
     }
 
-    /// Reads one.
+    /// Decodes a handshake message. Control characters are removed from a refusal reason.
     ///
     /// # Errors
-    /// No message of a handshake.
+    ///
+    /// Returns [`Malformed`] if `bytes` is longer than [`HANDSHAKE_MAX`] or is not a valid handshake message.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         if bytes.len() > HANDSHAKE_MAX {
-            return Err(Malformed("a handshake message: it is too long"));
+            return Err(Malformed("handshake message (too long)"));
         }
-        let m = HandshakeMessage::decode(bytes).map_err(|_| Malformed("a handshake message"))?;
+        let m = HandshakeMessage::decode(bytes).map_err(|_| Malformed("handshake message"))?;
         Ok(if let Some(refused) = m.refused {
             let code = RefusalCode::from_u32(refused.code).unwrap_or(RefusalCode::Other);
             let reason: String = refused.reason.chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
@@ -281,7 +293,7 @@ impl Handshake {
         } else if !m.hello.is_empty() {
             Self::Hello { hello: m.hello }
         } else if !m.node_rpc.is_empty() {
-            let nonce = m.node_rpc.as_ref().try_into().map_err(|_| Malformed("a nonce"))?;
+            let nonce = m.node_rpc.as_ref().try_into().map_err(|_| Malformed("nonce"))?;
             Self::NodeRpc { nonce }
         } else if !m.authenticator.is_empty() {
             Self::Authenticator(m.authenticator)
@@ -291,31 +303,32 @@ impl Handshake {
     }
 }
 
-/// Bytes that are not what they should be; names that.
+/// The error for an invalid handshake message. The string names the part that failed to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed(pub &'static str);
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "this is not {}", self.0)
+        write!(f, "malformed {}", self.0)
     }
 }
 
-/// A sign of life on an open control stream.
+/// Encodes a keepalive ping for an open control stream. `count` is the sender's ping counter.
 #[must_use]
 pub fn encode_ping(count: u64) -> Bytes {
     let mut out = alloc::vec![TRANSPORT_PREFIX];
-    // A vector grows as needed, so this does not fail.
+    // Encoding into a `Vec` cannot fail.
     let _ = LinkPingMessage { count }.encode(&mut out);
     out.into()
 }
 
-/// Whether a message is the transport's own, and no frame of the links above.
+/// Returns `true` if `message` is a transport message, such as a ping or a reset, rather than a link frame.
 #[must_use]
 pub fn is_transport(message: &[u8]) -> bool {
     message.first() == Some(&TRANSPORT_PREFIX)
 }
 
+/// The protobuf form of `Hello`.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct HelloMessage {
     #[prost(fixed64, tag = "1")]
@@ -346,6 +359,7 @@ struct HelloMessage {
     settings: u64,
 }
 
+/// The protobuf form of `Handshake`. At most one field is set, and a message without fields is `Welcome`.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct HandshakeMessage {
     #[prost(bytes = "bytes", tag = "1")]

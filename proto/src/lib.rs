@@ -1,15 +1,16 @@
-//! Types, decoders and encoders for the client protocols (binary frames and JSON-RPC) and for the frames between nodes
-//! ([`peer`]).
+//! Wire formats of the server: the client protocols (binary frames and JSON-RPC) and the protocol between cluster
+//! nodes.
 //!
-//! - [`detect()`] chooses the protocol of a connection from its first bytes;
-//! - [`Decoder`] turns received chunks into [`Frame`]s without copying them;
-//! - [`encode()`] and the `encode_*` functions write frames into the caller's buffer;
-//! - [`jsonrpc`] does both for clients that speak JSON;
-//! - [`events`] reads and writes the JSON of message events;
-//! - [`hello`] is the handshake between two nodes of a cluster;
-//! - [`cursor`] holds the big-endian primitives, shared with stored records.
+//! - [`detect()`] identifies the protocol of a client connection from its first bytes.
+//! - [`Decoder`] turns received chunks into [`Frame`]s, usually without copying.
+//! - [`encode()`] and the `encode_*` functions append frames to the caller's buffer.
+//! - [`jsonrpc`] decodes and encodes the same frames as JSON-RPC.
+//! - [`events`] parses and builds the JSON of message events.
+//! - [`hello`] defines the handshake between two nodes, and [`peer`] defines the frames that follow it.
+//! - [`cursor`] provides the big-endian primitives, which stored records also use.
 //!
-//! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input.
+//! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input. A
+//! citation such as "wire-protocol 2.1" refers to a section of the document with that name in `docs/spec`.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
@@ -37,11 +38,11 @@ pub use encode::{
 pub use frame::{ConnAck, Connect, Disconnect, Event, Frame, Recv, RecvAck, Send, SendAck, StreamFields, Sub, SubAck};
 pub use text::{InvalidUtf8, Text};
 
-/// Highest protocol version spoken (wire-protocol 3).
+/// The highest supported version of the client protocol (wire-protocol 3).
 pub const MAX_VERSION: u8 = 6;
 
-/// Largest Remaining Length, inclusive (wire-protocol 2.5).
+/// The maximum size of a frame body (the Remaining Length) in bytes, inclusive (wire-protocol 2.5).
 pub const FRAME_BODY_MAX: usize = 1_048_576;
 
-/// Largest byte count of a length-prefixed text (wire-protocol 2.4).
+/// The maximum size of a length-prefixed string in bytes, inclusive (wire-protocol 2.4).
 pub const TEXT_MAX: usize = 32_767;

@@ -1,4 +1,4 @@
-//! `Text`: validated UTF-8 over a refcounted buffer.
+//! [`Text`], an immutable UTF-8 string in a reference-counted buffer. All string fields of client frames use this type.
 
 use alloc::string::String;
 use core::borrow::Borrow;
@@ -10,82 +10,89 @@ use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Visitor};
 use serde::ser::{Serialize, Serializer};
 
-/// Immutable UTF-8 text over refcounted [`Bytes`]: cloning and slicing out of a received chunk copy nothing.
+/// An immutable UTF-8 string backed by [`Bytes`]. Cloning it, or creating it from a slice of a received chunk, does not
+/// copy the data.
 ///
-/// Equality and order are those of the `str` it holds. Its hash is that of the bytes, so a map keyed by `Text` is searched with them.
-/// A `Text` taken from a received frame keeps the whole received chunk alive; what outlives the frame by much should
-/// be [`detached`](Text::detached).
+/// A `Text` compares and sorts like `str`, but hashes like `[u8]`. To look up a `Text` key in a map, pass a byte slice.
+///
+/// A `Text` from a decoded frame keeps the whole received chunk alive. Call [`detached`](Text::detached) before storing
+/// it for a long time.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(Bytes);
 
-/// The bytes offered as a [`Text`] are not UTF-8.
+/// The error from converting bytes that are not valid UTF-8 into a [`Text`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidUtf8 {
-    /// How many leading bytes are valid.
+    /// The length of the valid prefix in bytes.
     pub valid_up_to: usize,
 }
 
 impl Text {
-    /// The empty text.
+    /// The empty string.
     pub const EMPTY: Text = Text::from_static("");
 
-    /// A text over a constant; never allocates.
+    /// Creates a `Text` from a static string without allocating.
     #[must_use]
     pub const fn from_static(text: &'static str) -> Text {
         Text(Bytes::from_static(text.as_bytes()))
     }
 
-    /// The text as `str`. Re-validates the bytes (the price of forbidding `unsafe`): linear, fast for short ASCII.
+    /// Returns the text as a `&str`.
+    ///
+    /// This validates the UTF-8 again, because the crate forbids `unsafe`. The cost is linear in the length, and small
+    /// for short ASCII strings.
     #[must_use]
     pub fn as_str(&self) -> &str {
         core::str::from_utf8(&self.0).expect("a Text is only built from valid UTF-8")
     }
 
-    /// The UTF-8 bytes, without re-validation.
+    /// Returns the UTF-8 bytes. Unlike [`as_str`](Self::as_str), this does not validate them.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The underlying buffer, still shared.
+    /// Returns the underlying buffer without copying it.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
 
-    /// Length in bytes.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether the text is empty.
+    /// Returns `true` if the length is 0.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A copy in an allocation of its own, so that a long-lived text does not keep a received chunk alive.
+    /// Returns a copy in a new allocation, so that a long-lived text does not keep a received chunk alive.
     #[must_use]
     pub fn detached(&self) -> Text {
         Text(copy_concat(&[&self.0]))
     }
 
-    /// The parts one after the other, in an allocation of its own.
+    /// Concatenates `parts` into a new allocation.
     #[must_use]
     pub fn concat<const N: usize>(parts: [&str; N]) -> Text {
         Text(copy_concat(&parts.map(str::as_bytes)))
     }
 }
 
-/// What is kept of most names: the bytes beside their count of references, in one piece of memory.
+/// Inline storage for short strings, such as most uids and channel IDs. With `Bytes::from_owner`, the data and the
+/// reference count share one allocation.
 struct ShortBuffer {
     len: u8,
     bytes: [u8; ShortBuffer::MAX],
 }
 
 impl ShortBuffer {
-    /// With the count 56 bytes, so that the allocator takes 64.
+    /// The capacity in bytes. Including the reference count, the allocation is 56 bytes, which takes a 64-byte
+    /// allocator block.
     const MAX: usize = 47;
 }
 
@@ -95,7 +102,7 @@ impl AsRef<[u8]> for ShortBuffer {
     }
 }
 
-/// The parts one after the other, in memory of their own.
+/// Concatenates `parts` into a new allocation, using a `ShortBuffer` if the result fits.
 fn copy_concat(parts: &[&[u8]]) -> Bytes {
     let len = parts.iter().map(|part| part.len()).sum();
     if !(1..=ShortBuffer::MAX).contains(&len) {
@@ -210,7 +217,7 @@ impl fmt::Display for Text {
 
 impl fmt::Display for InvalidUtf8 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not UTF-8 after byte {}", self.valid_up_to)
+        write!(f, "invalid UTF-8 at byte offset {}", self.valid_up_to)
     }
 }
 
@@ -228,7 +235,8 @@ impl<'de> Deserialize<'de> for Text {
     }
 }
 
-/// By way of a `String` a short text would take a second allocation when it is cloned.
+/// Deserializes directly from `&str`. A short text that was built from a `String` would need a second allocation on its
+/// first clone.
 struct TextVisitor;
 
 impl Visitor<'_> for TextVisitor {

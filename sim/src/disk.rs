@@ -1,5 +1,7 @@
-//! The simulated disk: one write-ahead log for all shards of a node. What is written is visible at once; what is
-//! synced survives; a crash keeps a prefix of whole batches (docs/internals/storage.md, "What the storage thread promises").
+//! The simulated disk of a node, modeled as one write-ahead log that all shards share.
+//!
+//! A write is visible immediately and is durable after a sync. A crash keeps a prefix of whole batches. This is the
+//! contract of the storage thread in docs/internals/storage.md.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -10,29 +12,32 @@ use wukong_core::store::{Family, Snapshot, Write, WriteBatch, visit_rows};
 /// A stored value and the batch that wrote it.
 #[derive(Clone, Debug)]
 pub struct Row {
+    /// The stored bytes.
     pub value: Bytes,
-    /// Number of the batch, counted from 1.
+    /// Number of the batch that wrote the value. The first batch has number 1.
     pub batch_no: u64,
 }
 
 type ColumnFamily = BTreeMap<Bytes, Row>;
+/// A key and the row that it had before a write. `None` if the key did not exist.
 type UndoEntry = (Family, Bytes, Option<Row>);
 
-/// One store. `Clone` gives an independent disk with the same contents.
+/// An in-memory key-value store that can lose unsynced writes. A clone is an independent disk with the same contents.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     column_families: [ColumnFamily; Family::ALL.len()],
-    /// How to take back each batch that is not synced, oldest first.
+    /// The undo log of each unsynced batch, oldest first.
     undo: VecDeque<Vec<UndoEntry>>,
-    /// Batches written since the disk was made, minus those a crash took back.
+    /// Number of batches written, excluding those lost in a crash.
     written: u64,
+    /// Number of the last durable batch.
     synced: u64,
-    /// The most bytes that were unsynced at once.
+    /// Peak number of unsynced batches.
     pub unsynced_batches_max: usize,
 }
 
 impl Disk {
-    /// Writes a batch; returns its number.
+    /// Applies a batch without syncing it and returns its batch number.
     pub fn write(&mut self, batch: &WriteBatch) -> u64 {
         self.written += 1;
         let batch_no = self.written;
@@ -65,7 +70,7 @@ impl Disk {
         batch_no
     }
 
-    /// Everything up to batch `number` is durable from now on.
+    /// Makes all batches up to and including `batch_no` durable.
     pub fn sync(&mut self, batch_no: u64) {
         while self.synced < batch_no.min(self.written) {
             self.synced += 1;
@@ -73,18 +78,19 @@ impl Disk {
         }
     }
 
+    /// Returns the number of the last written batch, or 0 if there is none.
     #[must_use]
     pub const fn written(&self) -> u64 {
         self.written
     }
 
-    /// Number of the last durable batch.
+    /// Returns the number of the last durable batch, or 0 if there is none.
     #[must_use]
     pub const fn synced(&self) -> u64 {
         self.synced
     }
 
-    /// Power fails: batches above `keep` are gone (synced ones never). What is left is durable.
+    /// Simulates a crash that loses the unsynced batches after `keep_up_to`. The remaining batches become durable.
     pub fn crash(&mut self, keep_up_to: u64) {
         let keep_up_to = keep_up_to.clamp(self.synced, self.written);
         while self.written > keep_up_to {
@@ -100,19 +106,20 @@ impl Disk {
         self.sync(self.written);
     }
 
+    /// Returns the current row of `key`, including unsynced writes.
     #[must_use]
     pub fn row(&self, family: Family, key: &[u8]) -> Option<&Row> {
         self.column_families[family as usize].get(key)
     }
 
-    /// What a crash that keeps nothing unsynced would leave of a row.
+    /// Returns the row that `key` would have after a crash that loses all unsynced writes.
     #[must_use]
     pub fn durable_row(&self, family: Family, key: &[u8]) -> Option<&Row> {
         let first_undo = self.undo.iter().flatten().find(|(f, k, _)| *f == family && k == key);
         first_undo.map_or_else(|| self.row(family, key), |(.., row)| row.as_ref())
     }
 
-    /// Rows with `from <= key < to`, in key order.
+    /// Returns the rows with `from <= key < to`, in key order.
     pub fn rows<'a>(
         &'a self,
         family: Family,
@@ -122,17 +129,17 @@ impl Disk {
         range(&self.column_families[family as usize], from, to)
     }
 
-    /// All rows of a family.
+    /// Returns all rows of a column family, in key order.
     pub fn all_rows(&self, family: Family) -> impl Iterator<Item = (&Bytes, &Row)> {
         self.column_families[family as usize].iter()
     }
 
-    /// Rows of each family.
+    /// Returns the number of rows in each column family.
     pub fn row_counts(&self) -> impl Iterator<Item = usize> {
         self.column_families.iter().map(|cf| cf.len())
     }
 
-    /// Hash of the contents, for comparing two runs.
+    /// Returns a hash of all keys and values, for comparing two runs.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hash = crate::hash::TraceHash::default();
@@ -157,7 +164,7 @@ fn range<'a>(
     cf.range::<[u8], _>((lo, hi)).filter(move |_| !empty)
 }
 
-/// A disk without what is not synced; point reads only.
+/// A view of a disk that contains only synced writes. It supports only point reads, and scans fail.
 pub struct SyncedView<'a>(pub &'a Disk);
 
 impl Snapshot for SyncedView<'_> {

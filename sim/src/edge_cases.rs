@@ -1,4 +1,5 @@
-//! Whether a run was where worlds are led (`scenario/edge_cases.rs`), as far as its history shows.
+//! Counts how often a run reached the edge cases that the generator aims for (`sim/check/src/scenario/edge_cases.rs`),
+//! based on its history.
 
 use crate::sometimes::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +9,7 @@ use wukong_check::scenario::fault::FaultKind;
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::limits::{APPEND_BYTES_MAX, PENDING_ACK_BYTES_MAX, PENDING_ACKS_MAX, STREAM_IDLE_TIMEOUT};
 
+/// Adds the edge cases found in the history `h` to `coverage`.
 pub fn count_edge_cases(coverage: &mut Coverage, h: &History) {
     count_pending_acks(coverage, h);
     count_early_resends(coverage, h);
@@ -21,7 +23,7 @@ pub fn count_edge_cases(coverage: &mut Coverage, h: &History) {
         h.faults.iter().filter(is_long_pause).filter(|(_, _, to)| has_crash(*to, to + SEC)).count() as u64;
 }
 
-/// What connections had unanswered at once, and channels in front of their logs.
+/// Counts SENDs that exceeded a connection's limits on pending SENDs, or a channel's byte limit for one append.
 fn count_pending_acks(coverage: &mut Coverage, h: &History) {
     let mut pending_by_conn: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
     let mut bytes_by_channel: BTreeMap<u32, usize> = BTreeMap::new();
@@ -55,7 +57,7 @@ fn count_pending_acks(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// What is repeated in a new process before anything was stored in it.
+/// Counts resends of stored messages that a restarted process read before it had stored any message.
 fn count_early_resends(coverage: &mut Coverage, h: &History) {
     let mut stored: BTreeSet<u32> = BTreeSet::new();
     let mut no_commit_since_boot = false;
@@ -74,7 +76,7 @@ fn count_early_resends(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Messages to a client that read nothing until their lifetime was over.
+/// Counts messages that expired while a recipient was not reading from its connection.
 fn count_expired_unread(coverage: &mut Coverage, h: &History) {
     let mut frozen_conns: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -103,6 +105,7 @@ fn count_expired_unread(coverage: &mut Coverage, h: &History) {
     }
 }
 
+/// Counts non-empty responses for pages after the first.
 fn count_pages(coverage: &mut Coverage, h: &History) {
     for call in &h.calls {
         match (&call.request, &call.response) {
@@ -120,7 +123,7 @@ fn count_pages(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Messages that were written for longer than their text is kept when nobody adds to it.
+/// Counts events that were appended more than the stream idle timeout after the first event of their message.
 fn count_long_streams(coverage: &mut Coverage, h: &History) {
     let mut first_event_at: BTreeMap<&str, u64> = BTreeMap::new();
     let idle_timeout_ns = STREAM_IDLE_TIMEOUT.as_nanos() as u64;

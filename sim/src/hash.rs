@@ -1,4 +1,6 @@
-//! The trace hash: a rolling hash over everything that enters and leaves a machine, equal on every build.
+//! The trace hash: a rolling hash of all inputs and outputs of the state machines.
+//!
+//! Equal hashes show that two runs were identical. The value does not depend on the build profile.
 
 use wukong_core::api::hooks::{HookCall, HookItem, HookPayload};
 use wukong_core::api::{ApiRequest, ApiResponse, Conversation};
@@ -6,7 +8,7 @@ use wukong_core::shard_msg::{ShardMsg, ShardResponse, Work};
 use wukong_core::store::{Query, QueryResult, Record, Write};
 use wukong_core::{Completion, Effect, Input, Output};
 
-/// A 64-bit multiply-fold hash. Not for strangers' keys: for comparing runs.
+/// A 64-bit multiply-fold hash for comparing runs. Do not use it for untrusted keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceHash(u64);
 
@@ -17,16 +19,19 @@ impl Default for TraceHash {
 }
 
 impl TraceHash {
+    /// Returns the hash of all data added so far.
     #[must_use]
     pub const fn value(self) -> u64 {
         self.0
     }
 
+    /// Adds one integer to the hash.
     pub fn add_u64(&mut self, v: u64) {
         let wide = u128::from(self.0 ^ v) * 0x9E37_79B9_7F4A_7C15_u128;
         self.0 = (wide >> 64) as u64 ^ (wide as u64).rotate_left(23) ^ v.wrapping_mul(0xF39C_C060_5CED_C835);
     }
 
+    /// Adds a byte string and its length to the hash.
     pub fn add_bytes(&mut self, b: &[u8]) {
         self.add_u64(b.len() as u64);
         let (chunks, rest) = b.as_chunks::<8>();
@@ -40,6 +45,7 @@ impl TraceHash {
         }
     }
 
+    /// Adds a state machine input to the hash.
     pub fn add_input(&mut self, input: &Input) {
         match input {
             Input::ConnOpened { conn, .. } => self.add_pair(1, conn.0),
@@ -93,6 +99,7 @@ impl TraceHash {
         }
     }
 
+    /// Adds a state machine output to the hash.
     pub fn add_output(&mut self, output: &Output) {
         match output {
             Output::Write { conn, frames } => {
@@ -199,7 +206,7 @@ impl TraceHash {
         }
     }
 
-    /// What tells one mail from another; the payloads of both ends are hashed where they leave the node.
+    /// Adds only the fields that identify a shard message. Payloads are hashed where they enter and leave the node.
     fn add_shard_msg(&mut self, msg: &ShardMsg) {
         match msg {
             ShardMsg::Work(Work::Connect(c)) => self.add_pair(41, c.conn.id.0),
@@ -245,7 +252,7 @@ impl TraceHash {
             ApiRequest::ConversationSync(q) => self.add_bytes(q.uid.as_bytes()),
             ApiRequest::TransferSlot { slot, to } => self.add_u64(u64::from(slot.0) << 16 | u64::from(to.0)),
             ApiRequest::DeleteChannel { channel_id, .. } => self.add_bytes(channel_id.as_bytes()),
-            // The rest is said by its text.
+            // Hash all other requests by their `Debug` text.
             other => self.add_bytes(format!("{other:?}").as_bytes()),
         }
     }

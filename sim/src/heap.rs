@@ -1,11 +1,15 @@
-//! The event heap: ordered by (time, order of insertion). Nodes are small; events wait in a slab.
+//! The simulator's queue of future events.
+//!
+//! The binary heap holds only small keys. The events themselves are stored in a slab, so they are not moved when the
+//! heap is reordered.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// What happens when, earliest first; equal times in the order in which they were added.
+/// A priority queue of events, earliest first. Events with equal times are returned in insertion order.
 #[derive(Clone, Debug)]
 pub struct EventHeap<E> {
+    /// Entries of `(time, insertion number, index in events)`.
     queue: BinaryHeap<Reverse<(u64, u64, u32)>>,
     events: Vec<Option<E>>,
     free_indexes: Vec<u32>,
@@ -19,6 +23,7 @@ impl<E> Default for EventHeap<E> {
 }
 
 impl<E> EventHeap<E> {
+    /// Schedules `event` for time `at`, in nanoseconds.
     pub fn push(&mut self, at: u64, event: E) {
         let index = match self.free_indexes.pop() {
             Some(index) => {
@@ -34,23 +39,26 @@ impl<E> EventHeap<E> {
         self.next_seq += 1;
     }
 
+    /// Removes the earliest event and returns it with its time, or returns `None` if the queue is empty.
     pub fn pop(&mut self) -> Option<(u64, E)> {
         let Reverse((at, _, index)) = self.queue.pop()?;
         self.free_indexes.push(index);
         self.events[index as usize].take().map(|e| (at, e))
     }
 
-    /// When the next event happens.
+    /// Returns the time of the earliest event, or `None` if the queue is empty.
     #[must_use]
     pub fn next_at(&self) -> Option<u64> {
         self.queue.peek().map(|Reverse((at, _, _))| *at)
     }
 
+    /// Returns the number of scheduled events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.queue.len()
     }
 
+    /// Returns `true` if no event is scheduled.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
@@ -71,6 +79,6 @@ mod tests {
         let popped: String = std::iter::from_fn(|| h.pop()).map(|(_, e)| e).collect();
         assert_eq!(popped, "abcd");
         h.push(2, 'e');
-        assert_eq!(h.events.len(), 4, "slots are reused");
+        assert_eq!(h.events.len(), 4, "slab entries should be reused");
     }
 }

@@ -1,9 +1,9 @@
 //! The deterministic simulator. It runs the server's state machines through crashes, lost writes, network faults and
-//! clock jumps, records a history, and passes the history to the oracles of `wukong-check`. docs/internals/simulation.md is its
-//! manual.
+//! clock jumps, records a history, and passes the history to the oracles of `wukong-check`. The manual is
+//! docs/internals/simulation.md.
 #![forbid(unsafe_code)]
 
-// The one that knows the time and the network of a simulated world.
+// Under madsim, `tokio` is the replacement crate that uses simulated time and a simulated network.
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 

@@ -1,4 +1,4 @@
-//! The simulator's command line.
+//! The `sim` binary: the command-line interface of the deterministic simulator.
 #![forbid(unsafe_code)]
 
 use clap::{Parser, Subcommand};
@@ -17,7 +17,10 @@ use wukong_sim::world::RunOptions;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(about = "Seeded worlds that drive the core through crashes, lost writes and clock trouble")]
+#[command(
+    about = "Deterministic simulator that tests the server core with crashes, lost writes, network faults and clock \
+        jumps"
+)]
 struct Args {
     #[command(subcommand)]
     command: Command,
@@ -25,35 +28,41 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// One run: of a seed, or of a scenario file
+    /// Run one scenario, generated from a seed or read from a file
     Run {
+        /// Scenario file to run. If omitted, the scenario is generated from --seed
         file: Option<PathBuf>,
+        /// Seed of the generated scenario
         #[arg(long, value_parser = parse_number, default_value = "0")]
         seed: u64,
+        /// Minimum number of inputs in the generated scenario
         #[arg(long, default_value_t = 10_000)]
         events: u64,
-        /// Of so many nodes
+        /// Number of nodes in the generated scenario
         #[arg(long, default_value_t = 1)]
         nodes: u8,
         #[command(flatten)]
         workload: WorkloadFlags,
-        /// Tell what happens within a span such as 3s..4500ms: faults, links, leaders, far mail, calls, and what clients say and hear
+        /// Log the events in a time range such as 3s..4500ms: faults, links, leaders, messages between nodes, API calls
+        /// and client frames
         #[arg(long, value_parser = <(u64, u64) as Value>::parse)]
         event_log: Option<(u64, u64)>,
         /// Print the scenario instead of running it
         #[arg(long)]
         text: bool,
-        /// Print every counter
+        /// Print all coverage counters
         #[arg(long)]
         all: bool,
     },
-    /// Many seeds; stops at the first failure
+    /// Run many generated scenarios and stop at the first failure
     Sweep {
+        /// Number of seeds to run
         #[arg(long, value_parser = parse_seed_count, default_value_t = 1_000)]
         seeds: u64,
+        /// Minimum number of inputs per run
         #[arg(long, default_value_t = 10_000)]
         events: u64,
-        /// Of so many nodes each
+        /// Number of nodes per run
         #[arg(long, default_value_t = 1)]
         nodes: u8,
         #[command(flatten)]
@@ -61,75 +70,93 @@ enum Command {
         #[command(flatten)]
         options: SweepOptions,
     },
-    /// Run a kept scenario, or a recording of a real shard, again
+    /// Replay a saved scenario or a recording of a real shard
     Replay {
+        /// Scenario file, recording file, or directory of recordings
         file: PathBuf,
+        /// Print all coverage counters
         #[arg(long)]
         all: bool,
-        /// Print inputs and outputs with these numbers
+        /// Print all inputs and outputs, starting at this input number
         #[arg(long)]
         print_from: Option<u64>,
+        /// Number of the last input to print
         #[arg(long, default_value_t = u64::MAX)]
         print_to: u64,
     },
-    /// Make a failing scenario smaller
+    /// Minimize a failing scenario and print the result
     Shrink {
+        /// Scenario file that fails
         file: PathBuf,
+        /// Time limit for shrinking, in seconds
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// Is the simulator deterministic?
+    /// Check that the same seed always produces the same run
     Determinism {
+        /// Number of seeds to check
         #[arg(long, value_parser = parse_seed_count, default_value_t = 10)]
         seeds: u64,
+        /// First seed
         #[arg(long, value_parser = parse_number, default_value = "0")]
         from: u64,
+        /// Minimum number of inputs per run
         #[arg(long, default_value_t = 5_000)]
         events: u64,
-        /// Of so many nodes each
+        /// Number of nodes per run
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        /// A build of another kind to compare with
+        /// Another build of this program (for example, with another profile) that must produce the same runs
         #[arg(long)]
         other_binary: Option<PathBuf>,
     },
-    /// Events per second: heap alone, without oracles, with all
+    /// Measure the simulator's speed: the event heap only, runs without oracles, and runs with all oracles
     Speed {
+        /// Number of seeds per measurement
         #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
         seeds: u64,
+        /// Minimum number of inputs per run
         #[arg(long, default_value_t = 10_000)]
         events: u64,
     },
-    /// Plant known bugs; fails when one survives
+    /// Enable each mutant (a deliberate bug) in turn, and fail if one is not detected
     Mutants {
+        /// Test only the mutant with this name
         #[arg(long)]
         only: Option<String>,
-        /// Those that so many nodes are needed to notice
+        /// Number of nodes. 1 tests the single-node mutants; more tests the cluster and retention mutants
         #[arg(long, default_value_t = 1)]
         nodes: u8,
         /// Generated seeds per mutant; 0 runs only its handwritten scenarios
         #[arg(long, default_value_t = 300)]
         seeds: u64,
+        /// Minimum number of inputs per generated run
         #[arg(long, default_value_t = 10_000)]
         events: u64,
     },
-    /// Clusters of replication groups: elections, replication, assignment of channel leaders
+    /// Simulate the Raft layer only: elections, replication and the assignment of channel leaders
     #[command(subcommand)]
     Raft(raft::Command),
-    /// The trace of one run, for `determinism`
+    /// Print the trace hashes of one run (used by `determinism`)
     Trace {
+        /// Scenario file to run. If omitted, the scenario is generated from --seed
         file: Option<PathBuf>,
+        /// Seed of the generated scenario
         #[arg(long, value_parser = parse_number, default_value = "0")]
         seed: u64,
+        /// Minimum number of inputs in the generated scenario
         #[arg(long, default_value_t = 10_000)]
         events: u64,
-        /// Of so many nodes
+        /// Number of nodes in the generated scenario
         #[arg(long, default_value_t = 1)]
         nodes: u8,
+        /// Seed for the hash maps of the core
         #[arg(long, default_value_t = 0)]
         hash: u64,
+        /// Print all inputs and outputs instead of the hashes, starting at this input number
         #[arg(long)]
         print_from: Option<u64>,
+        /// Number of the last input to print
         #[arg(long, default_value_t = u64::MAX)]
         print_to: u64,
     },
@@ -200,7 +227,7 @@ fn shrink_file(file: &std::path::Path, seconds: u64) -> bool {
             print!("{}", shrunk.to_text());
             true
         }
-        None => report_result(Err(format!("{}: does not fail", file.display()))),
+        None => report_result(Err(format!("{}: nothing to shrink, because the scenario passes", file.display()))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A failure on one screen, and the figures of a batch.
+//! Formats failure reports and coverage summaries, and saves failing scenarios.
 
 use crate::run::Outcome;
 use crate::sometimes::{Coverage, RARE, missing, missing_required};
@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::line::{Nanos, Value};
 
-/// Seconds with milliseconds.
+/// Formats nanoseconds as seconds with three decimals, such as `1.250s`. `u64::MAX` is formatted as `the end`.
 #[must_use]
 pub fn format_seconds(ns: u64) -> String {
     if ns == u64::MAX { "the end".into() } else { format!("{}.{:03}s", ns / 1_000_000_000, ns / 1_000_000 % 1_000) }
 }
 
-/// The screen that describes a failed run.
+/// Formats a short report of a failed run: its first violations, the preceding faults, and the commands to replay and
+/// shrink `file`.
 #[must_use]
 pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     let mut out = String::new();
@@ -43,7 +44,9 @@ pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> St
     out
 }
 
-/// Which oracles failed for how many seeds, the most frequent first, each with the seeds that take the fewest inputs.
+/// Formats a table of the number of failed seeds per invariant and oracle, most frequent first.
+///
+/// Each row lists up to five seeds with the fewest inputs.
 #[must_use]
 pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
     let mut seeds_by_oracle = BTreeMap::<_, BTreeSet<(u64, u64)>>::new();
@@ -57,7 +60,8 @@ pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
     }
     let mut rows: Vec<_> = seeds_by_oracle.into_iter().collect();
     rows.sort_by_key(|(_, seeds)| std::cmp::Reverse(seeds.len()));
-    let mut out = String::from("invariant       oracle                seeds  the cheapest (thousands of inputs)\n");
+    let mut out =
+        String::from("invariant       oracle                seeds  shortest runs: seed (thousands of inputs)\n");
     for ((invariant, oracle), seeds) in rows {
         let cheapest: Vec<String> =
             seeds.iter().take(5).map(|(inputs, seed)| format!("{seed} ({})", inputs / 1_000)).collect();
@@ -66,10 +70,11 @@ pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
     out
 }
 
-/// Writes a failing scenario beside others of its kind; its path.
+/// Saves a failing scenario in `folder`, with its violations as comments, and returns the path of the file.
 ///
 /// # Errors
-/// The file cannot be written.
+///
+/// Returns an error if the folder cannot be created or the file cannot be written.
 pub fn save_scenario(folder: &Path, scenario: &Scenario, outcome: &Outcome) -> std::io::Result<PathBuf> {
     std::fs::create_dir_all(folder)?;
     let invariant = outcome.violations.first().map_or("ok", |v| v.invariant);
@@ -78,14 +83,14 @@ pub fn save_scenario(folder: &Path, scenario: &Scenario, outcome: &Outcome) -> s
     for v in &outcome.violations {
         let _ = writeln!(comments, "# {} at {}: {}", v.invariant, format_seconds(v.at), v.message.replace('\n', " "));
     }
-    // The magic line comes first; comments follow it.
+    // Insert the comments after the magic line, so that it stays the first line of the file.
     let body = scenario.to_text();
     let (magic, rest) = body.split_once('\n').unwrap_or((&body, ""));
     std::fs::write(&path, format!("{magic}\n{comments}{rest}"))?;
     Ok(path)
 }
 
-/// What a batch saw, and what it should have seen.
+/// Lists the required and rare states that were never reached. If `all_counters` is `true`, also lists every counter.
 #[must_use]
 pub fn format_coverage(coverage: &Coverage, all_counters: bool) -> String {
     let mut out = String::new();

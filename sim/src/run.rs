@@ -1,4 +1,5 @@
-//! One run: a scenario in, an outcome out.
+//! Runs one scenario, checks its history with the oracles, and computes the coverage counters that depend on the
+//! history.
 
 use crate::sometimes::Coverage;
 use crate::state_machine::SimStateMachine;
@@ -10,29 +11,38 @@ use wukong_check::scenario::Scenario;
 use wukong_core::api::{ApiRequest, ApiResponse, CursorMove, ListChange};
 use wukong_core::store::lists::ListKind;
 
-/// What came of a run.
+/// The result of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
+    /// The invariant violations. Empty if the run passed.
     pub violations: Vec<Violation>,
+    /// Number of inputs that the shards processed.
     pub inputs: u64,
-    /// Events taken from the heap.
+    /// Number of events popped from the event heap.
     pub heap_events: u64,
+    /// Number of successful SENDACKs.
     pub acked: u64,
+    /// Number of RECVs written to clients.
     pub received: u64,
+    /// Number of process exits, including graceful shutdowns.
     pub crashes: u64,
-    /// Simulated nanoseconds.
+    /// Simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
+    /// Hash of all inputs and outputs of the shards.
     pub trace_hash: u64,
+    /// Hash of the frames and closes that clients saw, excluding times, message IDs and keys.
     pub visible_hash: u64,
+    /// The trace hash after every `RunOptions::checkpoint_interval` inputs.
     pub checkpoints: Vec<u64>,
+    /// Counters of the states that the run reached.
     pub coverage: Coverage,
-    /// How much each oracle had to judge.
+    /// The name of each oracle and the number of items that it checked.
     pub checks: Vec<(&'static str, u64)>,
-    /// What it looks like from outside, if its users have scripts.
+    /// The timing-independent result of the run. Empty unless the users are scripted.
     pub external: ExternalView,
 }
 
-/// Runs a scenario to its end and judges it.
+/// Runs a scenario to its end and checks it with the oracles.
 #[must_use]
 pub fn run<M: SimStateMachine>(scenario: Scenario, options: RunOptions) -> Outcome {
     let mut world = World::<M>::new(scenario, options);
@@ -40,7 +50,7 @@ pub fn run<M: SimStateMachine>(scenario: Scenario, options: RunOptions) -> Outco
     finish(&mut world)
 }
 
-/// The same, with a panic of the core caught as a violation.
+/// Like [`run`], but reports a panic as a violation of the invariant `PANIC`.
 #[must_use]
 pub fn run_catching_panics<M: SimStateMachine>(scenario: &Scenario, options: RunOptions) -> Outcome {
     let result = std::panic::catch_unwind(|| run::<M>(scenario.clone(), options));
@@ -53,7 +63,7 @@ pub fn run_catching_panics<M: SimStateMachine>(scenario: &Scenario, options: Run
     })
 }
 
-/// Judges a run that is over.
+/// Checks a finished run and builds its outcome.
 #[must_use]
 pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
     world.collect_coverage();
@@ -99,7 +109,7 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
     }
 }
 
-/// States that show in the history only.
+/// Updates the coverage counters that are derived from the history.
 fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
     use std::collections::{BTreeMap, BTreeSet};
     let mut acked_in: BTreeMap<u32, u64> = BTreeMap::new();
@@ -190,7 +200,7 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
     count_model_outcomes(coverage, h);
 }
 
-/// What became of whom, as far as the model knows.
+/// Updates the coverage counters that depend on the model of memberships and permissions, or on the kind of a message.
 fn count_model_outcomes(coverage: &mut Coverage, h: &wukong_check::history::History) {
     use wukong_core::ids::channel::SYSTEM_UID;
     let mut sent_at: std::collections::BTreeMap<u32, u64> = std::collections::BTreeMap::new();

@@ -1,4 +1,6 @@
-//! States that a batch of runs must reach. A state never reached is a hole in the workload, not good luck.
+//! Coverage counters and "sometimes" assertions: states that a sweep over many seeds must reach at least once.
+//!
+//! If a required state is never reached, the workload has a gap and the sweep fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::scenario::PopulationKind;
@@ -6,23 +8,29 @@ use wukong_check::scenario::line::Value as _;
 use wukong_core::counters::Counters;
 use wukong_core::error::CloseReason;
 
+/// Defines [`Coverage`] with one `u64` field per listed name.
 macro_rules! coverage_counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// What a run saw.
+        /// Counts how often one or more runs reached each state of interest.
         #[derive(Clone, Debug, Default)]
         pub struct Coverage {
             $($(#[$doc])* pub $name: u64,)*
-            /// Of each connection that was let in, what its keys make of an empty payload.
+            /// The encryption of an empty payload under the keys of each authenticated connection. Used to detect
+            /// reused session keys.
             pub sessions: BTreeSet<String>,
+            /// Number of populations of each kind.
             pub populations: BTreeMap<PopulationKind, u64>,
-            /// Reasons of SENDACKs, and of the API's answers.
+            /// Number of SENDACKs and API send responses, by reason code.
             pub reasons: BTreeMap<u8, u64>,
+            /// Number of CONNACKs, by reason code.
             pub connacks: BTreeMap<u8, u64>,
+            /// The core's own counters, summed over all shards, by name.
             pub counters: BTreeMap<&'static str, u64>,
+            /// Number of connections that the core closed, by reason.
             pub closes: BTreeMap<CloseReason, u64>,
-            /// Loads that found rows of this kind unreadable.
+            /// Number of injected load errors, by row kind.
             pub load_errors: BTreeMap<String, u64>,
-            /// Of several nodes.
+            /// Counters recorded with [`Coverage::hit`], by name. Most of them count cluster states.
             pub hits: BTreeMap<&'static str, u64>,
         }
 
@@ -39,145 +47,239 @@ macro_rules! coverage_counters {
 }
 
 coverage_counters! {
+    /// Process starts.
     starts,
+    /// Process exits of any kind, including graceful shutdowns.
     crashes,
+    /// Crashes that were triggered in the middle of a shard's outputs or by a sync.
     crash_mid_drain,
+    /// Crashes while the disk had unsynced batches.
     crash_with_unsynced,
+    /// Crashes that lost at least one batch.
     crash_lost_batches,
+    /// Crashes that at least one unsynced batch survived.
     crash_kept_unsynced,
+    /// Process exits because a shard halted.
     halts,
+    /// Graceful shutdowns.
     shutdowns,
-    /// Those of them after which nothing had to be handed on again.
+    /// Graceful shutdowns that left nothing to redeliver.
     shutdowns_flushed,
+    /// Graceful shutdowns that left unsynced batches.
     shutdown_with_unsynced,
+    /// Faults that started.
     faults,
+    /// Backward jumps of the wall clock.
     clock_back,
+    /// Backward jumps of the wall clock by exactly one hour.
     clock_hour_back,
+    /// Forward jumps of the wall clock by exactly one hour.
     clock_hour_ahead,
+    /// Successful disk syncs.
     syncs,
-    batches_merged,
+    /// Syncs that covered more than one batch.
+    batches_grouped,
+    /// Syncs that a disk stall delayed.
     sync_stalled,
+    /// Syncs that failed.
     sync_failed,
+    /// Writes that failed because the disk was full.
     disk_full,
-    /// All shards knew that space is low.
+    /// Times at which all shards knew that disk space was low.
     space_low,
+    /// Loads that failed during a `read-error` fault.
     read_failed,
+    /// Storage completions that a shard processed while the disk had more work pending.
     completions_while_busy,
+    /// Inputs that were deferred because a shard applied backpressure.
     deferred_inputs,
+    /// Client writes that were split into several chunks.
     chunked,
+    /// SENDs that clients wrote, including resends.
     sends,
+    /// Unacknowledged SENDs that a client sent after it reconnected.
     resends,
+    /// SENDs written before CONNACK arrived.
     pipelined,
+    /// Messages that an application sent again as a new SEND, usually after a transient error.
     retried_after_error,
+    /// Malformed frames that clients sent.
     garbage,
+    /// SENDs over JSON-RPC.
     json_sends,
+    /// JSON-RPC error replies to deliberately invalid requests.
     json_errors,
+    /// DISCONNECT frames that told a client that it was kicked.
     kicked,
+    /// Connections that sent nothing or an incomplete CONNECT.
     no_login,
+    /// Times at which all connections of a population were aborted.
     reconnect_storms,
+    /// SENDs whose payload exceeded the size limit.
     oversized,
+    /// Changes that a backend reverted.
     changes_undone,
+    /// Member list replacements that were too large for one command and had to be staged.
     staged_sets,
+    /// Messages that a backend sent again with the same `client_msg_no`.
     api_resends,
-    /// An event that was sent again.
+    /// Stream events that a backend sent again.
     events_resent,
+    /// DISCONNECT frames that the server wrote.
     disconnects,
+    /// Pushes sent from one shard to another.
     pushes_between_shards,
+    /// Runs that completed a long recovery phase.
     long_idle,
-    /// Text of messages that were being written went because nobody added to it.
+    /// Runs in which the text of unfinished streams was evicted from memory after the idle timeout.
     stream_text_evicted,
-    /// Connections whose clients went before their login was answered.
+    /// Connections that the client closed before CONNACK arrived.
     closed_before_connack,
-    /// More SENDs of a connection than may be unanswered, or more bytes of them; more of a channel than one append takes.
+    /// SENDs that exceeded a connection's limit on the number of pending SENDs.
     pending_acks_full,
+    /// SENDs that exceeded a connection's limit on the bytes of pending SENDs.
     pending_ack_bytes_full,
+    /// SENDs after which a channel had more pending bytes than fit in one append.
     append_bytes_exceeded,
-    /// A message whose lifetime was over before its reader read again.
+    /// Messages that expired while a recipient was not reading.
     expired_unread,
-    /// A repetition was read before anything was committed in this process.
+    /// Resends of stored messages that a restarted process read before it had stored any message.
     resent_before_commit,
+    /// Process starts in which one shard started late.
     late_starts,
+    /// Pauses of more than 10 s that were followed by a crash within 1 s.
     long_pauses_then_crash,
-    /// Pages behind the first one.
+    /// Non-empty pages of conversations after the first page.
     conversation_pages,
+    /// Non-empty pages of a user's channels after the first page.
     channel_pages,
+    /// Non-empty pages of a member, deny or allow list after the first page.
     list_pages,
-    /// Events of one message over more than ten minutes.
+    /// Events appended more than the stream idle timeout (10 minutes) after the first event of their message.
     long_streams,
-    /// From the history.
+    /// Successful SENDACKs for a message that had already been acknowledged.
     resend_acked_by_dedup,
+    /// Successful SENDACKs for a message that was stored before the latest process start.
     resend_acked_after_crash,
+    /// Successful SENDACKs for a message whose previous SENDACK was before the latest process start.
     acked_again_after_crash,
+    /// RECVs of a message that the same connection had already received.
     recv_redelivered,
+    /// RECVs of a message that was first delivered before the latest process start.
     recv_after_restart,
+    /// SENDACKs with reason 28 (idempotency conflict) or 11 (not allowed to send).
     conflict_refused,
+    /// Message sync responses with at least one message.
     message_sync_nonempty,
+    /// Conversation sync responses with at least one conversation.
     conversation_sync_nonempty,
-    /// An answer that held as many as it may.
+    /// Conversation sync responses with the maximum number of conversations.
     conversations_full,
+    /// Conversation sync responses with a partly read conversation.
     unread_seen,
+    /// Successful calls that cleared an unread count.
     unread_cleared,
+    /// Successful calls that set an unread count above 0.
     unread_set,
+    /// Successful calls that deleted a conversation.
     conversation_deleted,
+    /// Command sync responses with at least one command.
     commands_synced,
+    /// Command sync responses with commands from more than one channel.
     commands_of_several_channels,
+    /// Successful calls that acknowledged commands.
     commands_acked,
+    /// Successful SENDACKs for commands.
     command_send_acked,
+    /// Batch sends that failed for at least one recipient.
     batch_partly_refused,
+    /// Accepted `stream.delta` events.
     deltas_accepted,
+    /// Accepted events of other types, which are stored.
     events_stored,
+    /// Accepted events that finished a streamed message.
     message_finished,
+    /// Accepted events whose lane was closed afterward.
     lane_closed,
-    /// What deltas added up to went with a crash.
+    /// Events rejected because the accumulated stream text was lost, for example in a crash.
     stream_lost,
+    /// Events rejected because the stream was already closed.
     event_after_close,
+    /// Event reads that returned at least one lane.
     events_read,
+    /// List reads that returned more than 512 entries.
     long_list_read,
+    /// API calls rejected as invalid.
     call_invalid,
+    /// API calls that timed out.
     call_timed_out,
+    /// API calls that got no response because the process exited.
     call_lost,
+    /// Successful replacements of a member list.
     members_replaced,
+    /// Successful changes of a user's deny or allow list.
     person_list_changed,
+    /// Successful calls that logged out devices.
     devices_quit,
+    /// Successful calls that disbanded a channel.
     disbanded,
-    /// By the model of what was changed when.
+    /// SENDs rejected because the sender was not a member, where an API call had changed the sender's membership row.
     removed_member_refused,
+    /// Accepted SENDs from a user whose membership may have ended earlier.
     sent_after_rejoin,
+    /// SENDs from a system account that were rejected with reason 19 (banned) or 24 (disbanded).
     system_uid_refused,
+    /// RECVs of commands.
     recv_of_command,
+    /// RECVs of `no_persist` messages.
     recv_not_stored,
+    /// RECVs of commands that were sent to a list of users.
     recv_of_audience_command,
+    /// RECVs of messages from the built-in system account.
     recv_of_system,
+    /// API send calls that returned a seq for a message that an earlier call had already sent.
     api_deduplicated,
-    /// Of receivers, checkers and dead letters.
+    /// Hook calls to which the receiver responded twice.
     hook_responded_twice,
+    /// Hook calls to which the receiver responded after the timeout.
     hook_responded_late,
+    /// Hook calls that the receiver accepted without responding.
     hook_accepted_without_response,
+    /// Items of `offline` feeds for `no_persist` messages.
     offline_not_stored,
+    /// Interceptor calls that rejected the message.
     interceptor_denied,
+    /// Interceptor calls that replaced the payload.
     interceptor_rewrote,
+    /// Dead letters created because the receiver kept rejecting an item.
     dead_letter_rejected,
+    /// Dead letters created because an item exceeded the maximum retry age.
     dead_letter_max_retry_age,
+    /// Dead letters that the operator retried.
     dead_letter_retried,
+    /// Dead letters that the operator dropped.
     dead_letter_dropped,
 }
 
 impl Coverage {
+    /// Adds the counters of one shard to the totals.
     pub fn add_counters(&mut self, counters: &Counters) {
         for (name, value) in counters.iter() {
             *self.counters.entry(name).or_default() += value;
         }
     }
 
+    /// Increments the counter `name` in [`Self::hits`].
     pub fn hit(&mut self, name: &'static str) {
         *self.hits.entry(name).or_default() += 1;
     }
 
+    /// Counts a connection that the core closed for `reason`.
     pub fn record_close(&mut self, reason: CloseReason) {
         *self.closes.entry(reason).or_default() += 1;
     }
 
-    /// Adds what another run saw.
+    /// Adds the counts of another run. `sessions` is not merged.
     pub fn merge(&mut self, other: &Self) {
         self.merge_named_counters(other);
         merge_counts(&mut self.counters, &other.counters);
@@ -189,7 +291,8 @@ impl Coverage {
         merge_counts(&mut self.connacks, &other.connacks);
     }
 
-    /// All names with their counts.
+    /// Returns the name and value of every counter. Counters from maps get a prefix such as `core.` or `reason.`,
+    /// except those in `hits`.
     #[must_use]
     pub fn all_counts(&self) -> Vec<(String, u64)> {
         let named = self.named_counters().into_iter().map(|(n, v)| (n.to_owned(), v));
@@ -211,6 +314,7 @@ impl Coverage {
             .collect()
     }
 
+    /// Returns the value of the counter `name`, as named by [`Self::all_counts`], or 0 if there is no such counter.
     #[must_use]
     pub fn count(&self, name: &str) -> u64 {
         self.all_counts().into_iter().find(|(n, _)| n == name).map_or(0, |(_, v)| v)
@@ -223,7 +327,7 @@ fn merge_counts<K: Ord + Clone>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u6
     }
 }
 
-/// Must be reached by 200 runs with all fault families.
+/// Counters that must be above 0 after 200 runs with all kinds of faults.
 const REQUIRED: &[&str] = &[
     "crash_mid_drain",
     "crash_with_unsynced",
@@ -235,7 +339,7 @@ const REQUIRED: &[&str] = &[
     "clock_back",
     "clock_hour_back",
     "clock_hour_ahead",
-    "batches_merged",
+    "batches_grouped",
     "sync_stalled",
     "sync_failed",
     "disk_full",
@@ -362,7 +466,7 @@ const REQUIRED: &[&str] = &[
     "connack.19",
 ];
 
-/// Good to reach; reported, not required.
+/// Counters of rare states. A sweep reports the ones that stay at 0, but does not fail.
 pub const RARE: &[&str] = &[
     "shutdown_with_unsynced",
     "deferred_inputs",
@@ -384,17 +488,17 @@ pub const RARE: &[&str] = &[
     "close.AuthTimeout",
 ];
 
-/// The same of clusters, besides.
+/// Additional counters that must be above 0 after a sweep of clusters.
 const REQUIRED_IN_CLUSTERS: &[&str] = &["stalled during fan-out", "rolling restart completed"];
 
-/// What a sweep has to see, and has not.
+/// Returns the names of the required counters that are still 0.
 #[must_use]
 pub fn missing_required(coverage: &Coverage) -> Vec<&'static str> {
     let cluster_states = if coverage.hits.contains_key("slot leadership gained") { REQUIRED_IN_CLUSTERS } else { &[] };
     missing(coverage, &[REQUIRED, cluster_states].concat())
 }
 
-/// Names of a list that were never seen.
+/// Returns the names in `list` whose counters are 0 or do not exist.
 #[must_use]
 pub fn missing<'a>(coverage: &Coverage, list: &[&'a str]) -> Vec<&'a str> {
     let counts: BTreeMap<String, u64> = coverage.all_counts().into_iter().collect();

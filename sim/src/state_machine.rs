@@ -1,4 +1,4 @@
-//! What the world drives: a shard, or something that looks like one.
+//! The interface through which the simulator drives a shard. The real `Shard` and the test stub implement it.
 
 use wukong_core::counters::Counters;
 use wukong_core::error::BootError;
@@ -8,66 +8,85 @@ use wukong_core::shard::InFlightCounts;
 use wukong_core::time::{Instant, Now};
 use wukong_core::{BootInfo, Input, Output, Shard, ShardConfig, TimerKind};
 
-/// A look at a machine, for checks.
+/// A snapshot of a shard's state, for the simulator's checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStatus {
+    /// Whether the shard is ready to serve clients.
     pub ready: bool,
+    /// Whether a graceful shutdown has completed.
     pub stopped: bool,
-    /// It has nothing to hand on again when it is back.
+    /// Whether the shutdown flush has completed, so that nothing must be redelivered after a restart.
     pub flushed: bool,
+    /// Whether the shard has halted after a storage failure.
     pub halted: bool,
+    /// Number of open client connections.
     pub connections: usize,
+    /// Number of users that the shard has registered as online.
     pub users_online: usize,
+    /// Number of channels in memory.
     pub channels: usize,
-    /// Bytes that wait to be written to all connections.
+    /// Total size of the output buffers of all connections, in bytes.
     pub output_buffer_bytes: usize,
 }
 
-/// A replica of a channel, as its shard sees it.
+/// The state of one channel replica, as its shard sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelStatus {
+    /// The generation of the channel, which changes when the channel is deleted and recreated.
     pub generation: u64,
-    /// Last committed seq.
+    /// The last committed seq.
     pub committed: u64,
-    /// Last seq that was handed on.
+    /// The last distributed seq.
     pub distributed: u64,
+    /// Whether this replica is the leader of the channel.
     pub is_leader: bool,
 }
 
-/// The five functions of a shard, and a look at it.
+/// The sans-IO interface of a shard, plus read-only accessors for the simulator's checks.
 pub trait SimStateMachine: Sized {
+    /// Creates the state machine when its process starts.
+    ///
     /// # Errors
-    /// The configuration is impossible.
+    ///
+    /// Returns an error if the configuration is invalid.
     fn start(config: ShardConfig, boot: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError>;
+    /// Processes one input at time `now`.
     fn handle(&mut self, now: Now, input: Input);
+    /// Returns the next pending output, or `None` if there is none.
     fn poll_output(&mut self) -> Option<Output>;
+    /// Returns the latest time at which the shard needs an `Input::Deadline`, and the kind of that timer.
     fn poll_timeout(&self) -> Option<(Instant, TimerKind)>;
+    /// Returns `false` if the shard applies backpressure. The caller must then hold back new connections, client bytes
+    /// and API calls.
     fn wants_input(&self) -> bool;
-    /// False: this connection's bytes stay in its socket for now.
+    /// Returns `false` if the bytes of `conn` must stay in its socket for now.
     fn wants_bytes(&self, conn: ConnId) -> bool;
+    /// Returns a snapshot of the shard's state.
     fn status(&self) -> ShardStatus;
-    /// Connections that have missed something and will still get it; takes as long as there are connections.
+    /// Returns the number of connections that missed messages and will still receive them. Takes time linear in the
+    /// number of connections.
     fn catching_up(&self) -> usize {
         0
     }
-    /// What is under way or waits in it, by name; nothing when it rests. Looks at everything.
+    /// Returns named counts of the shard's pending work. An idle shard has none. Scans all state of the shard.
     fn in_flight(&self) -> InFlightCounts {
         InFlightCounts::new()
     }
-    /// The connections that its registries name.
+    /// Returns the connections in the presence registries of the shard's slots.
     fn registered_conns(&self) -> Vec<ConnId> {
         Vec::new()
     }
-    /// Bytes of messages that are being written and are in memory only.
+    /// Returns the number of bytes of unfinished streams that exist only in memory.
     fn stream_bytes(&self) -> usize {
         0
     }
+    /// Returns the shard's metric counters.
     fn counters(&self) -> &Counters;
-    /// It leads a slot, and serves whoever belongs there.
+    /// Returns whether the shard leads the slot and serves its requests.
     fn leads_slot(&self, _: SlotId) -> bool {
         true
     }
-    /// Its replica of a channel, if that is in memory.
+    /// Returns the state of the shard's replica of a channel, or `None` if the replica is not in memory.
     fn channel_status(&self, _: &ChannelKey) -> Option<ChannelStatus> {
         None
     }

@@ -1,5 +1,4 @@
-//! A stub of a server with the interface of a shard, so that the world can be tested without the core: it stores every SEND
-//! and acknowledges it when the batch is durable. Nothing is delivered.
+//! A minimal server with the interface of a shard, for testing the simulator without the core.
 
 use crate::state_machine::{ShardStatus, SimStateMachine};
 use bytes::BytesMut;
@@ -13,13 +12,16 @@ use wukong_core::time::{Instant, Now};
 use wukong_core::{BootInfo, Completion, Effect, Input, Output, PersistClass, ShardConfig, TimerKind};
 use wukong_proto::{ConnAck, Decoder, Frame, ReasonCode, SendAck, Text, encode_conn_ack, encode_pong, encode_send_ack};
 
-/// See the module.
+/// A stub shard that stores every SEND and acknowledges it once its batch is durable. It never delivers messages.
 #[derive(Debug)]
 pub struct StubShard {
     outputs: VecDeque<Output>,
+    /// The decoder and the protocol version of each connection.
     conns: BTreeMap<ConnId, (Decoder, u8)>,
+    /// The SENDACKs to write when each write completes, with their connection and protocol version.
     acks_by_op: BTreeMap<OpId, Vec<(ConnId, u8, SendAck)>>,
     batch: WriteBatch,
+    /// The SENDACKs for the messages in `batch`, which has not been submitted yet.
     batch_acks: Vec<(ConnId, u8, SendAck)>,
     next_op: u64,
     next_seq: u64,

@@ -1,4 +1,6 @@
-//! A handful of the seeds of `sim-runtime`, and planted bugs that its checks notice. Empty without `--cfg madsim` (`make sim-runtime` runs more).
+//! Runs a few `sim-runtime` seeds and verifies that its checks detect mutants.
+//!
+//! This file is empty without `--cfg madsim`. `make sim-runtime` runs more seeds.
 #![cfg(madsim)]
 
 use std::time::Duration;
@@ -18,21 +20,22 @@ fn generated_plans_pass_and_are_deterministic() {
     assert!(sum.starts > 12 && sum.link_stats.downs > 0, "{sum:?}");
 }
 
-/// A stopped channel asked for a deadline that had passed: no time went by any more.
+/// Regression: a stopped channel kept requesting an expired deadline, so simulated time stopped advancing.
 #[test]
 fn stopped_channel_does_not_spin_on_expired_deadline() {
     let result = sweep(1159, 1, 1);
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
-/// Mail for a stream that had just broken was counted as dropped for want of room.
+/// Regression: a shard message for a stream that had just broken was counted as dropped because of a full queue.
 #[test]
 fn broken_shard_msg_stream_is_not_counted_as_full_queue() {
     let result = sweep(1_917_804_368, 1, 1);
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
-/// A SEND ran out of time after its connection had ended, a later one was stored, and the client's resend of the first came behind it.
+/// Regression: a SEND timed out after its connection had closed, and a later SEND was stored. The client's resend of
+/// the first message was then stored after the second.
 #[test]
 fn resends_after_long_outage_keep_order() {
     for seed in [94, 199, 241] {
@@ -47,12 +50,12 @@ fn invariant_label(violation: &str) -> &str {
     label.unwrap_or_else(|| panic!("violation without an invariant label: {violation}"))
 }
 
-/// The first violation that a planted bug leads to within the first seeds of its kind.
+/// Returns the first violation that `mutant` causes in the plans of seeds 0 to 59 that use `machine_kind`.
 fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
     for seed in 0..60 {
         let mut plan = Plan { mutant: Some(mutant), ..Plan::generate(seed) };
         if mutant == RuntimeMutant::CompleteBeforeSync {
-            // It shows when the power fails during a sync, which drawn faults seldom hit.
+            // This mutant needs a power loss during a sync, which generated faults rarely produce.
             let fault = |at, kind| Fault { at: Duration::from_secs(at), duration: Duration::from_secs(3), kind };
             plan.faults = vec![
                 fault(2, FaultKind::SlowDisk { node: 0, ms: 200 }),
@@ -66,7 +69,7 @@ fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
             return first;
         }
     }
-    panic!("{mutant:?} was not noticed");
+    panic!("{mutant:?} was not detected");
 }
 
 #[test]
@@ -77,7 +80,6 @@ fn mutants_are_detected() {
     assert!(invariant_label(&order) == "LINK" && order.contains("instead of"), "{order}");
 }
 
-/// The kept scenarios of several nodes.
 #[test]
 #[ignore = "slow: runs every cluster scenario twice"]
 fn cluster_scenarios_pass_and_are_deterministic() {
@@ -90,7 +92,7 @@ fn cluster_scenarios_pass_and_are_deterministic() {
     }
 }
 
-/// What episodes do in `sim` they do here.
+/// Fault injection must reach the same states here as in `sim`.
 #[test]
 #[ignore = "slow: 30 generated scenarios"]
 fn generated_scenarios_reach_fault_states() {
@@ -102,7 +104,7 @@ fn generated_scenarios_reach_fault_states() {
     }
     let name = "leader_sync_fails_under_load.scn";
     let failing = scenarios_in("cluster").into_iter().find(|file| file.ends_with(name));
-    coverage.merge(&run_scenario_file(&failing.expect("it is kept")).unwrap().coverage);
+    coverage.merge(&run_scenario_file(&failing.expect("scenario file exists")).unwrap().coverage);
     let required = [
         "crashes",
         "crash_mid_drain",
@@ -119,7 +121,8 @@ fn generated_scenarios_reach_fault_states() {
     assert_eq!(wukong_sim::sometimes::missing(&coverage, &required), Vec::<&str>::new());
 }
 
-/// Whether scenarios drawn from seeds notice a planted bug by one of these oracles first.
+/// Returns `true` if, in some generated scenario with `mutant`, the first violation has one of the labels in
+/// `invariants`.
 fn is_detected_in_scenarios(mutant: RuntimeMutant, invariants: &[&str]) -> bool {
     let plan = |seed| Plan { mutant: Some(mutant), ..Plan::from_scenario(generate_on(3, seed, 1_000)) };
     let first = |seed| run(plan(seed), false).violations.into_iter().next();
@@ -136,21 +139,23 @@ fn mutants_are_detected_in_scenarios() {
 fn sim_and_sim_runtime_have_same_external_view() {
     for seed in 0..8 {
         let entries = compare(&scripted(seed), |_| {}).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
-        assert!(entries > 50, "seed {seed}: only {entries} facts");
+        assert!(entries > 50, "seed {seed}: only {entries} history entries");
     }
 }
 
-/// The client repeats what was refused, and is acknowledged: the comparison says first what was different.
+/// The client resends the rejected message and gets a successful SENDACK. The comparison must report the rejection as
+/// the first difference.
 #[test]
 #[ignore = "slow: 12 comparisons of the two simulators"]
 fn comparison_detects_refusal_of_stored_message() {
-    // Without turns: whoever is refused hangs up, and misses what the others wait for.
+    // Use even seeds, in which the senders do not alternate. A rejected client disconnects, and could miss the message
+    // that the other clients are waiting on.
     let mut mutated_runs = 0;
     for seed in (0..12).map(|n| 2 * n) {
         let mutant_plan = Plan { mutant: Some(RuntimeMutant::RefuseStored), ..Plan::from_scenario(scripted(seed)) };
         let mutated = run(mutant_plan, false).coverage.hits.contains_key("stored message refused");
         let result = compare(&scripted(seed), |plan| plan.mutant = Some(RuntimeMutant::RefuseStored));
-        // A run that is too short for it must agree, every other one differ.
+        // The results must differ exactly if the run was long enough to trigger the mutant.
         assert_eq!(result.is_err(), mutated, "seed {seed}: {result:?}");
         mutated_runs += u64::from(mutated);
         let Err(difference) = result else { continue };

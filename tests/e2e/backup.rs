@@ -1,4 +1,5 @@
-//! Backup, restore and verify, with real servers and real commands (docs/operations/backup.md). S3 is in `external/s3`.
+//! Tests `wukongim backup`, `restore` and `verify` with real servers (docs/operations/backup.md). The tests for S3 are
+//! in `external/s3`.
 
 use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use wukong_tests::support::backup::{
 };
 use wukong_tests::support::{Cluster, Server, wait_for};
 
-/// Nothing in it repeats, so it stands in a compressed file as it is.
+/// A marker to search for in backup files. It has no repeated characters, so compression leaves it unchanged.
 const SECRET: &str = "QzXjVkWpYgHbMuLd";
 
 fn restore_all(repository: &Repository, nodes: &[Server]) {
@@ -21,12 +22,12 @@ fn restore_all(repository: &Repository, nodes: &[Server]) {
 #[test]
 fn backup_under_load_contains_all_acked_messages() {
     let (repository, mut expected, mut server) = setup();
-    // More than one answer of the server, and more than one pack.
+    // The data exceeds both one server response and one pack file.
     (0..9).for_each(|n| expected.send(&server.api(), 0, &vec![n; 540_000]));
     let command_line = backup_command(&server);
     let mut expected = expected.under_load(&server, || drop(repository.run_ok(&command_line, None)));
     post(&server.api(), "/backup/begin", &json!({}));
-    assert!(server.sigterm().success(), "with a view open");
+    assert!(server.sigterm().success(), "shutdown must succeed while a backup snapshot is open");
     let mut restored = repository.restore();
     expected.check(&restored);
     restored.restart();
@@ -50,7 +51,7 @@ fn backup_restores_between_standalone_and_cluster() {
     first.operator(1).lead_all_slots();
     expected.check(&first.nodes[1]);
     bind(&first.nodes[0], "second-bot");
-    // The node that is asked stores nothing from here on.
+    // Stall the storage of the node that receives the backup request, so that its replicas fall behind.
     fs::write(&stall, "").unwrap();
     let command_line = backup_command(&first.nodes[0]);
     let mut expected = expected.under_load(&first.nodes[1], || drop(repository.run_ok(&command_line, None)));
@@ -87,7 +88,7 @@ fn nodes_must_restore_same_backup_and_keep_only_their_slots() {
     restore_all(&repository, &cluster.nodes[3..]);
     cluster.launch();
     repository.back_up(&cluster.nodes[3]);
-    // Three quarters of 64, and the cluster's.
+    // The node keeps three quarters of the 64 slots, plus the cluster slot.
     assert_contains(&check_data(&mut cluster.nodes[0]), " 49 hard states");
     drop(cluster);
     expected.check(&repository.restore());
@@ -104,7 +105,11 @@ fn backup_is_incremental_and_prune_removes_unreferenced_objects() {
     api.set_token("carl", "another", 0);
     expected.write_round(&api);
     repository.back_up(&server);
-    assert_eq!((pack.len(), repository.objects_containing(SECRET)), (1, pack), "its channel has grown");
+    assert_eq!(
+        (pack.len(), repository.objects_containing(SECRET)),
+        (1, pack),
+        "the pack must be reused after its channel has grown"
+    );
 
     let mut older = Server::new(options());
     repository.run_ok("restore --backup 1", Some(&older.data_dir()));
@@ -113,9 +118,9 @@ fn backup_is_incremental_and_prune_removes_unreferenced_objects() {
     assert_eq!(older.api().channel_messages("bob", "g0", 2, 1), first_expected.groups[0]);
 
     assert_eq!(repository.objects_containing(&token).len(), 1);
-    assert_contains(&repository.run_ok("backup prune --keep 1", None), "removed 1 of");
+    assert_contains(&repository.run_ok("backup prune --keep 1", None), "Pruned 1 backup(s)");
     assert_eq!(repository.objects_containing(&token).len(), 0);
-    repository.assert_fails("verify --backup 1", None, "holds no backup 1");
+    repository.assert_fails("verify --backup 1", None, "has no backup 1");
     expected.check(&repository.restore());
 }
 
@@ -133,13 +138,13 @@ fn deleted_messages_are_removed_from_backups() {
         &json!({"channel_id": "g0", "channel_type": 2, "message_seqs": [1, 2, 4, 6]}),
     );
     post(&server.api(), "/message/delete", &json!({"channel_id": "g1", "channel_type": 2, "to_seq": 1}));
-    // The disk then says that all is handed on. The rows are still there.
+    // A clean shutdown records all messages as distributed. The rows of the deleted messages are not pruned yet.
     server.sigterm();
     server.launch();
     repository.run_ok(&(backup_command(&server) + " --keep 1"), None);
     assert_eq!(repository.objects_containing(SECRET).len(), 0);
 
-    // A restored server lacks the rows too.
+    // A restored server has no rows for the deleted messages. Check that it can be backed up too.
     let with_holes = repository.restore();
     repository.run_ok(&(backup_command(&with_holes) + " --full"), None);
     let mut restored = repository.restore();
@@ -176,20 +181,23 @@ fn restored_server_assigns_ids_above_reserved_range() {
     assert!(send(&restored.api(), 0, "new", b"x").id >> 22 > (expected.groups[0][0].id >> 22) + hour_ms);
 }
 
-/// Starts a command, and does `meanwhile` when it has come to read `file`, which is a pipe for that long.
+/// Starts `command` and calls `action` while the command is blocked reading `file`.
+///
+/// `file` is replaced by a named pipe until the command has opened it.
 fn while_blocked_on_read<T>(mut command: Command, file: &Path, action: impl FnOnce(ChildGuard) -> T) -> T {
     let content = fs::read(file).unwrap();
     fs::remove_file(file).unwrap();
     rustix::fs::mkfifoat(CWD, file, Mode::RWXU).unwrap();
     let child = ChildGuard(command.stderr(Stdio::piped()).spawn().unwrap());
     let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let _pipe = wait_for("a reader", BACKUP_TIMEOUT, || rustix::fs::open(file, flags, Mode::empty()).ok());
+    let _pipe =
+        wait_for("the command to open the pipe", BACKUP_TIMEOUT, || rustix::fs::open(file, flags, Mode::empty()).ok());
     fs::remove_file(file).unwrap();
     fs::write(file, content).unwrap();
     action(child)
 }
 
-/// The same with a backup that has come to the last slot.
+/// Starts a backup and calls `action` while the backup is blocked at the last slot.
 fn during_backup<T>(repository: &Repository, server: &Server, action: impl FnOnce(ChildGuard) -> T) -> T {
     let (file, catalog) = (repository.path("state/latest"), repository.path("objects/pipe"));
     let mut latest: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
@@ -212,7 +220,7 @@ fn interrupted_backup_keeps_repository_valid_and_resumes() {
         repository.run_ok("backup prune --keep 1", None);
         child
     });
-    assert_child_fails(superseded, "another backup or prune has begun");
+    assert_child_fails(superseded, "another backup or prune has started");
 
     expected.send(&server.api(), 0, SECRET.as_bytes());
     let latest = || fs::read_to_string(repository.path("state/latest")).unwrap();
@@ -221,7 +229,7 @@ fn interrupted_backup_keeps_repository_valid_and_resumes() {
     let catalog = || serde_json::from_str::<Value>(&latest()).unwrap()[(slot_hash.sum() % 64).to_string()].clone();
     let before = catalog();
     during_backup(&repository, &server, |_killed| {
-        wait_for("its slot", BACKUP_TIMEOUT, || (catalog() != before).then_some(()))
+        wait_for("the catalog of g0's slot to change", BACKUP_TIMEOUT, || (catalog() != before).then_some(()))
     });
 
     expected.write_round(&server.api());
@@ -234,7 +242,7 @@ fn interrupted_backup_keeps_repository_valid_and_resumes() {
 
     assert_contains(&repository.run_ok("verify", None), "Backup 1-");
     assert_contains(&repository.back_up(&server), "Backup 2-");
-    assert_eq!(repository.objects_containing(SECRET).len(), 1, "what the killed one had copied is used");
+    assert_eq!(repository.objects_containing(SECRET).len(), 1, "the objects of the killed backup must be reused");
     expected.check(&repository.restore());
 }
 
@@ -246,17 +254,17 @@ fn killed_restore_blocks_startup_and_resumes() {
     repository.back_up(&server);
     repository.assert_fails("restore", Some(&server.data_dir()), "is not empty");
     let (mut partial, manifest) = (Server::new(options()), repository.manifest().1);
-    // Empty slots share one catalog.
+    // Empty slots share one catalog, so find a catalog that only the second half of the slots uses.
     let slots = manifest["slots"].as_array().unwrap();
     let late_catalog = slots[32..].iter().find(|catalog| !slots[..32].contains(catalog)).unwrap();
     let (dir, file) = (partial.data_dir(), repository.path("objects").join(late_catalog["name"].as_str().unwrap()));
     while_blocked_on_read(repository.command("restore", Some(&dir)), &file, drop);
 
     assert!(partial.try_launch().is_err());
-    assert_contains(&partial.log(), "only a part of a backup");
-    repository.assert_fails("restore --backup 1", Some(&dir), "holds a part of backup 2-");
-    repository.assert_fails("verify", Some(&dir), "after the restore has ended");
-    assert_contains(&repository.run_ok("restore", Some(&dir)), "slots were there already");
+    assert_contains(&partial.log(), "contains an incomplete restore.");
+    repository.assert_fails("restore --backup 1", Some(&dir), "contains an incomplete restore of backup 2-");
+    repository.assert_fails("verify", Some(&dir), "after the restore has finished");
+    assert_contains(&repository.run_ok("restore", Some(&dir)), "slot(s) were already restored");
     repository.run_ok("verify", Some(&dir));
     partial.launch();
     expected.check(&partial);
@@ -275,7 +283,7 @@ fn verify_detects_corruption_and_full_backup_repairs_it() {
     repository.back_up(&server);
     for file in files(&repository.path("objects")).into_iter().chain([repository.manifest().0]) {
         flip_bit(&file);
-        repository.assert_fails("verify", None, &format!("{} is damaged", file.display()));
+        repository.assert_fails("verify", None, &format!("{} is corrupt", file.display()));
         flip_bit(&file);
     }
     let (pack, dir) = (repository.objects_containing(SECRET).remove(0), repository.dir.path().join("data"));
@@ -284,8 +292,8 @@ fn verify_detects_corruption_and_full_backup_repairs_it() {
     repository.assert_fails("backup prune --keep 1", None, "nothing was pruned");
     repository.back_up(&server);
     flip_bit(&pack);
-    repository.assert_fails("restore", Some(&dir), "is damaged");
-    repository.assert_fails("backup prune --keep 1", None, "the newest backup is not whole");
+    repository.assert_fails("restore", Some(&dir), "is corrupt");
+    repository.assert_fails("backup prune --keep 1", None, "the newest backup failed verification");
     repository.run_ok(&(backup_command(&server) + " --full"), None);
     repository.run_ok("restore --backup 2", Some(&dir));
     repository.run_ok("verify --backup 2", Some(&dir));
@@ -302,7 +310,7 @@ fn new_server_does_not_prune_backups_of_old_server() {
     repository.back_up(&old_server);
     repository.assert_fails(&(backup_command(&new_server) + " --keep 1"), None, "another server");
     repository.run_ok("verify --backup 1", None);
-    assert_contains(&repository.run_ok("backup prune --keep 1 --force", None), "removed 1 of");
+    assert_contains(&repository.run_ok("backup prune --keep 1 --force", None), "Pruned 1 backup(s)");
 }
 
 #[test]

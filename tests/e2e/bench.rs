@@ -1,4 +1,4 @@
-//! Each workload of `wukongim bench`, tiny, against a server that it starts itself: figures come out, nothing is lost.
+//! Runs each workload of `wukongim bench` at a small scale, and checks that it reports results and loses no messages.
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -10,31 +10,31 @@ use wukong_tests::support::{Options, Server, TempDir, run_in_parallel};
 fn run_bench(dir: &Path, args: &str) -> Output {
     let mut command = Command::new(server_binary());
     command.arg("bench").args(args.split(' ')).stdin(Stdio::null());
-    command.arg("--json").arg(dir.join("report.json")).output().expect("it runs")
+    command.arg("--json").arg(dir.join("report.json")).output().expect("failed to run the command")
 }
 
-/// A folder that nobody else uses. The temporary directory may be in memory, which the generator refuses; the build is
-/// on a disk.
+/// Returns an unused path in the build directory. The benchmark requires a real disk, and the system's temporary
+/// directory may be in memory.
 fn unique_disk_dir() -> PathBuf {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let name = format!("bench-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
     Path::new(env!("CARGO_TARGET_TMPDIR")).join(name)
 }
 
-/// A workload on three nodes starts only when their slots are balanced.
+/// Speeds up rebalancing, because a workload on three nodes starts only after the slots are balanced.
 const FAST_REBALANCE: &str = "--server-arg=--test-timeout=rebalance=250ms";
 
-/// Runs a workload on a server of its own in a directory of its own; gives its JSON, in which nothing may be wrong.
+/// Runs a workload with `--self-host` in a new data directory, asserts that it passes, and returns its JSON report.
 fn run_self_hosted(args: &str) -> Value {
     let (dir, data_dir) = (TempDir::new(), unique_disk_dir());
     let full_args = format!("{args} --self-host --no-pin {FAST_REBALANCE} --data-dir {}", data_dir.display());
     let out = run_bench(dir.path(), &full_args);
     let text = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
     assert!(out.status.success(), "{args}:\n{text}");
-    let report = std::fs::read_to_string(dir.path().join("report.json")).expect("a report");
-    let json: Value = serde_json::from_str(&report).expect("JSON");
+    let report = std::fs::read_to_string(dir.path().join("report.json")).expect("failed to read the report");
+    let json: Value = serde_json::from_str(&report).expect("invalid JSON");
     assert_eq!(json["verdict"], "ok", "{args}:\n{text}");
-    std::fs::remove_dir(data_dir).expect("the generator took its own folder away");
+    std::fs::remove_dir(data_dir).expect("the benchmark must leave the data directory empty");
     json
 }
 
@@ -72,7 +72,7 @@ fn cluster_run_reports_cost_per_message() {
 fn failover_workload_measures_recovery() {
     let results =
         run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 10 --senders 2")["results"].take();
-    // An election for each channel at least.
+    // Each channel needs at least one election.
     assert!(results["slot_entries"].as_f64() >= Some(10.0), "{results}");
     assert!(results["registered_seconds"].as_f64() > Some(0.0), "{results}");
 }
@@ -118,21 +118,22 @@ fn offline_sync_workload_pages_all_messages() {
 fn restart_workload_fills_store_once_and_reuses_it() {
     let (dir, store) = (TempDir::new(), unique_disk_dir());
     let args = format!(
-        "--workload restart --self-host --no-pin --channels 5 --messages 100 --payload 64 --repeat 2 --verify --store {}",
+        "--workload restart --self-host --no-pin --channels 5 --messages 100 --payload 64 --repeat 2 --verify \
+         --store {}",
         store.display()
     );
     for kill_flag in ["", " --kill"] {
         let out = run_bench(dir.path(), &format!("{args}{kill_flag}"));
         let text = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
         assert!(out.status.success() && text.contains("100 messages read back"), "{text}");
-        assert_eq!(text.contains("written "), kill_flag.is_empty(), "filled by the first run alone:\n{text}");
+        assert_eq!(text.contains("written "), kill_flag.is_empty(), "only the first run must fill the store:\n{text}");
     }
     let mismatched = run_bench(dir.path(), &args.replace("--messages 100", "--messages 200"));
-    assert_eq!(mismatched.status.code(), Some(2), "another number of messages needs another store");
-    std::fs::remove_dir_all(&store).expect("the store was kept");
+    assert_eq!(mismatched.status.code(), Some(2), "a store with a different message count must be rejected");
+    std::fs::remove_dir_all(&store).expect("the store must be kept");
 }
 
-/// With more groups than one statement names, and more matches than are counted.
+/// Uses more groups than fit in one SQL statement, and more matches than a search counts.
 #[test]
 fn search_workload_finds_exactly_written_messages() {
     let json = run_self_hosted("--workload search --channels 150 --messages 6000 --repeat 20");
@@ -147,5 +148,8 @@ fn running_server_is_discovered_through_its_api() {
     assert!(out.status.success(), "{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
     let without_api = run_bench(dir.path(), "--workload fan-out --addr 127.0.0.1:9");
     assert_eq!(without_api.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&without_api.stderr).contains("--http"), "groups need the API");
+    assert!(
+        String::from_utf8_lossy(&without_api.stderr).contains("--http"),
+        "creating groups must require the HTTP API"
+    );
 }

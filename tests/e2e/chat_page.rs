@@ -1,4 +1,4 @@
-//! The port that serves the chat page. The page itself is tested in `external/browser`.
+//! Tests the port that serves the chat page. The page itself is tested in `external/browser`.
 
 use serde_json::json;
 use std::net::TcpStream;
@@ -6,14 +6,14 @@ use wukong_tests::support::pages::{demo_addr, with_demo};
 use wukong_tests::support::ports::{Listener, Port};
 use wukong_tests::support::{Api, Options, Server};
 
-/// What a first visit may cost, in bytes on the wire.
+/// Maximum compressed size of the files that a browser downloads on its first visit.
 const DOWNLOAD_BYTES_MAX: usize = 25_000;
 
 #[test]
 fn demo_port_serves_small_page_and_no_api_routes() {
     let options = with_demo().env("WK_MANAGERTOKEN", "secret").env("WK_EXTERNAL_APIURL", "https://im.example.com/api/");
     let server = Server::start(options);
-    let demo = Api::new(&demo_addr(&server).expect("served"));
+    let demo = Api::new(&demo_addr(&server).expect("the chat page is not served"));
     let ws = server.ports().ws.number();
     let settings = json!({
         "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "api_url": "https://im.example.com/api",
@@ -23,19 +23,23 @@ fn demo_port_serves_small_page_and_no_api_routes() {
     for (method, path) in [("GET", "/varz"), ("GET", "/route"), ("POST", "/user/token"), ("GET", "/../Cargo.toml")] {
         assert_eq!(demo.request(method, path, &[("token", "secret")], "").status, 404, "{path}");
     }
-    assert_eq!(demo.get("/chatdemo?apiurl=http://stranger.example").header("location"), Some("./"));
+    assert_eq!(demo.get("/chatdemo?apiurl=http://attacker.example").header("location"), Some("./"));
 
     let page = demo.get("/");
-    assert!(page.body.contains("<title>WuKongIM chat</title>"), "unpacked for who takes no gzip: {}", page.body);
-    let policy = page.header("content-security-policy").expect("a policy");
+    assert!(
+        page.body.contains("<title>WuKongIM chat</title>"),
+        "the page must be uncompressed for a client without gzip: {}",
+        page.body
+    );
+    let policy = page.header("content-security-policy").expect("missing Content-Security-Policy");
     assert!(policy.contains("script-src 'self';") && policy.contains("frame-ancestors 'none'"), "{policy}");
     assert!(policy.ends_with(&format!("connect-src 'self' ws://*:{ws} https://im.example.com")), "{policy}");
-    let cache_headers = [("If-None-Match", page.header("etag").expect("a tag"))];
+    let cache_headers = [("If-None-Match", page.header("etag").expect("missing ETag"))];
     assert_eq!(["/", "/page.js"].map(|path| demo.request("GET", path, &cache_headers, "").status), [304, 200]);
 
     let size = |path| {
         let head = demo.request("HEAD", path, &[("Accept-Encoding", "br, gzip")], "");
-        head.header("content-length").and_then(|length| length.parse::<usize>().ok()).expect("a length")
+        head.header("content-length").and_then(|length| length.parse::<usize>().ok()).expect("missing Content-Length")
     };
     let download_bytes: usize = ["/", "/page.js", "/page.css"].map(size).iter().sum();
     assert!((1..=DOWNLOAD_BYTES_MAX).contains(&download_bytes), "{download_bytes} bytes");
@@ -49,13 +53,13 @@ fn demo_address_in_use_fails_startup_only_if_configured() {
     let disabled = Server::start(options.clone().arg("--demo-on=false"));
     assert!(demo_addr(&disabled).is_none() && TcpStream::connect(&addr).is_err());
 
-    let _listener = Listener::bind(port.number()).expect("claimed");
+    let _listener = Listener::bind(port.number()).expect("failed to bind");
     let mut failing = Server::new(options);
     assert!(failing.try_launch().is_err());
     failing.wait_for_log("choose another address with --demo-addr");
 
-    // The first takes the default address, unless something else on this machine has it.
+    // The first server binds the default address, unless another process on this host already uses it.
     let servers = [(); 2].map(|()| Server::start(Options::default().env("WK_DEMO_ON", "true")));
     assert_eq!(demo_addr(&servers[1]), None);
-    servers[1].wait_for_log("there is no chat page, because 127.0.0.1:5172 is taken");
+    servers[1].wait_for_log("there is no chat page because 127.0.0.1:5172 is in use");
 }

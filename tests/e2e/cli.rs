@@ -1,4 +1,4 @@
-//! The command line as an operator meets it: help, refusals that say what to do, a chat in two terminals, a clean stop.
+//! Tests the command line: help, configuration, startup errors, shutdown, `check-data` and `chat`.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
@@ -22,22 +22,22 @@ fn wukongim(args: &[&str]) -> Command {
     command
 }
 
-/// Runs a server that is expected to refuse; gives what it said.
+/// Runs a server that must fail to start without panicking, and returns its output.
 fn startup_error(dir: &Path, ports: &Ports, env: &[(&str, &str)]) -> String {
     let mut command = wukongim(&["run"]);
     server::configure(&mut command, dir, ports);
     command.envs(env.iter().copied());
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the server starts");
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to spawn the server");
     let deadline = Instant::now() + TIMEOUT;
-    while child.try_wait().expect("a child of ours").is_none() {
+    while child.try_wait().expect("failed to poll the process").is_none() {
         if Instant::now() > deadline {
             let _ = child.kill();
-            let out = child.wait_with_output().expect("its output");
-            panic!("it should have refused to start:\n{}", combined_output(&out));
+            let out = child.wait_with_output().expect("failed to read the output");
+            panic!("the server should have failed to start:\n{}", combined_output(&out));
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    let out = child.wait_with_output().expect("its output");
+    let out = child.wait_with_output().expect("failed to read the output");
     assert!(out.status.code().is_some_and(|code| code != 0), "{:?}:\n{}", out.status, combined_output(&out));
     assert!(!combined_output(&out).contains("panicked"), "{}", combined_output(&out));
     combined_output(&out)
@@ -45,38 +45,38 @@ fn startup_error(dir: &Path, ports: &Ports, env: &[(&str, &str)]) -> String {
 
 fn assert_contains_all(text: &str, parts: &[&str]) {
     for part in parts {
-        assert!(text.contains(part), "'{part}' is not in what it said:\n{text}");
+        assert!(text.contains(part), "'{part}' not found in the output:\n{text}");
     }
 }
 
 #[test]
 fn every_command_prints_help() {
-    let help = wukongim(&["--help"]).output().expect("it runs");
+    let help = wukongim(&["--help"]).output().expect("failed to run the command");
     assert!(help.status.success(), "{}", combined_output(&help));
     let text = combined_output(&help);
-    let list = text.split("Commands:").nth(1).expect("a list of commands");
+    let list = text.split("Commands:").nth(1).expect("missing list of commands");
     let commands: Vec<&str> =
         list.lines().skip(1).take_while(|l| l.starts_with("  ")).filter_map(|l| l.split_whitespace().next()).collect();
     for command in ["run", "config", "check-data", "chat", "bench"] {
         assert!(commands.contains(&command), "{command} is not in {commands:?}");
     }
     for command in commands.iter().filter(|c| **c != "help") {
-        let out = wukongim(&[command, "--help"]).output().expect("it runs");
+        let out = wukongim(&[command, "--help"]).output().expect("failed to run the command");
         assert!(
             out.status.success() && combined_output(&out).contains("Usage:"),
             "{command}: {}",
             combined_output(&out)
         );
-        assert!(!combined_output(&out).contains("--test-"), "faults for tests are hidden: {}", combined_output(&out));
+        assert!(!combined_output(&out).contains("--test-"), "test flags must be hidden: {}", combined_output(&out));
     }
-    let version = wukongim(&["--version"]).output().expect("it runs");
+    let version = wukongim(&["--version"]).output().expect("failed to run the command");
     assert!(
         version.status.success() && combined_output(&version).contains(env!("CARGO_PKG_VERSION")),
         "{}",
         combined_output(&version)
     );
     for invalid_args in [&["fly"][..], &["run", "--no-such-flag"], &["--no-such-flag"]] {
-        let out = wukongim(invalid_args).output().expect("it runs");
+        let out = wukongim(invalid_args).output().expect("failed to run the command");
         assert!(
             !out.status.success() && combined_output(&out).contains("Usage:"),
             "{invalid_args:?}: {}",
@@ -90,7 +90,7 @@ fn data_dir_rejects_second_process_and_other_node_id() {
     let mut first = Server::start(Options::default());
     let text = startup_error(first.dir(), &Ports::claim(), &[]);
     assert_contains_all(&text, &["in use by process", &first.pid().to_string(), "Stop that process"]);
-    assert_eq!(first.api().get("/health").status, 200, "the first one does not care");
+    assert_eq!(first.api().get("/health").status, 200, "the first server must be unaffected");
     assert_eq!(first.sigterm().code(), Some(0), "{}", first.log_tail());
 
     let text = startup_error(first.dir(), &Ports::claim(), &[("WK_CLUSTER_NODEID", "7")]);
@@ -104,21 +104,21 @@ fn invalid_settings_fail_startup_with_clear_error() {
     let error_with_env = |name: &str, value: &str| startup_error(dir.path(), &Ports::claim(), &[(name, value)]);
     assert_contains_all(&error_with_env("WK_CLUSTER_NODEID", "5000"), &["1023"]);
     assert_contains_all(&error_with_env("WK_ADDR", "tcp://nonsense"), &["nonsense"]);
-    assert_contains_all(&error_with_env("WK_DATADIR", "/proc/nobody/can/write/here"), &["/proc/nobody/can/write/here"]);
+    assert_contains_all(&error_with_env("WK_DATADIR", "/proc/not/writable"), &["/proc/not/writable"]);
 }
 
 #[test]
 fn config_file_is_applied_and_validated_equally_by_check_and_run() {
     let dir = TempDir::new();
     let file = dir.path().join("wk.yaml");
-    let write = |text: &str| std::fs::write(&file, text).expect("written");
+    let write = |text: &str| std::fs::write(&file, text).expect("failed to write the file");
     let config = |args: &[&str], env: &[(&str, &str)]| {
         let mut command = wukongim(args);
         server::configure(&mut command, dir.path(), &Ports::claim());
         command.env_remove("WK_HTTPADDR").envs(env.iter().copied());
-        command.output().expect("it runs")
+        command.output().expect("failed to run the command")
     };
-    let path = file.to_str().expect("text");
+    let path = file.to_str().expect("non-UTF-8 path");
 
     write("httpAddr: 127.0.0.1:7\nmanagerToken: very secret\ncluster:\n  nodeId: 5\nlogger:\n  dir: logs\n");
     let printed = config(&["config", "--config", path, "--shards", "3"], &[("WK_CLUSTER_NODEID", "6")]);
@@ -131,12 +131,12 @@ fn config_file_is_applied_and_validated_equally_by_check_and_run() {
     assert_contains_all(&text, &[&format!("httpAddr: \"127.0.0.1:7\" # file {path}:1"), "managerToken: \"***\""]);
     assert_contains_all(&text, &["logger.dir", "has no effect", "wk.yaml:6"]);
     assert!(!text.contains("very secret"), "{text}");
-    // What it prints is a configuration, too.
+    // The printed configuration must itself be a valid configuration file.
     let printed_file = dir.path().join("again.yaml");
-    std::fs::write(&printed_file, &printed.stdout).expect("written");
-    let checked = config(&["config", "--check", printed_file.to_str().expect("text")], &[]);
+    std::fs::write(&printed_file, &printed.stdout).expect("failed to write the file");
+    let checked = config(&["config", "--check", printed_file.to_str().expect("non-UTF-8 path")], &[]);
     assert!(checked.status.success(), "{}", combined_output(&checked));
-    assert!(!text.contains("\n:\n"), "keys without a section stand before all sections: {text}");
+    assert!(!text.contains("\n:\n"), "top-level keys must come before all sections: {text}");
 
     for (text, expected) in [
         ("cluster:\n  nodeId: 5000\n", "1..1023"),
@@ -146,7 +146,7 @@ fn config_file_is_applied_and_validated_equally_by_check_and_run() {
         ("addr: [a\n", "wk.yaml"),
     ] {
         write(text);
-        let checked = config(&["config", "--check", path], &[("WK_CONFIG", "/nobody/has/this.yaml")]);
+        let checked = config(&["config", "--check", path], &[("WK_CONFIG", "/no/such/file.yaml")]);
         assert_eq!(checked.status.code(), Some(2), "{text}: {}", combined_output(&checked));
         assert_contains_all(&combined_output(&checked), &[expected]);
         assert_contains_all(&startup_error(dir.path(), &Ports::claim(), &[("WK_CONFIG", path)]), &[expected]);
@@ -157,31 +157,31 @@ fn config_file_is_applied_and_validated_equally_by_check_and_run() {
     assert!(checked.status.success(), "{}", combined_output(&checked));
     assert_contains_all(
         &combined_output(&checked),
-        &["tokenAuth (", "wk.yaml:2", "Did you mean tokenAuthOn?", "fit to run with"],
+        &["tokenAuth (", "wk.yaml:2", "Did you mean tokenAuthOn?", "wk.yaml: valid"],
     );
     let server = Server::start(Options::default().arg("--config").arg(&file).env("WK_WEBHOOK_ENABLED", "true"));
-    assert_eq!(server.api().get("/varz").status, 401, "the token of the file is wanted");
+    assert_eq!(server.api().get("/varz").status, 401, "the manager token from the file must be required");
     let log = server.log();
-    assert_contains_all(&log, &[&format!("config      {path}"), " WARN ", "WK_WEBHOOK_ENABLED does nothing"]);
-    wait_for("the warning to be repeated at the end", TIMEOUT, || {
+    assert_contains_all(&log, &[&format!("config      {path}"), " WARN ", "WK_WEBHOOK_ENABLED is ignored"]);
+    wait_for("the warning to be repeated after the startup banner", TIMEOUT, || {
         server.log().split_once("Ready after")?.1.contains("warning     tokenAuth (").then_some(())
     });
 }
 
-/// The log and what the start tells go to the same place here: a full disk, a reader that is gone, and one that reads nothing after
-/// somebody else has filled its pipe.
+/// Redirects stdout and stderr to each of three targets: a full disk, a closed pipe, and a full pipe that is never
+/// read.
 #[test]
 fn unwritable_log_drops_lines_without_blocking_server() {
     let run = "exec \"$0\" \"$@\"";
-    // `cat` ends when the reader has gone, and `dd` when the pipe is full.
+    // `cat` exits when the reader has closed the pipe, and `dd` exits when the pipe is full.
     let closed_pipe = format!("{{ cat /dev/zero 2>/dev/null; {run} 2>&1; }} | true");
     let full_pipe = format!("{{ dd if=/dev/zero of=/dev/stdout oflag=nonblock 2>/dev/null; {run} 2>&1; }} | sleep 120");
     for script in [format!("{run} >/dev/full 2>&1"), closed_pipe, full_pipe] {
         let wrapper = ["sh", "-c", &script].map(Into::into).to_vec();
         let mut server = Server::start(Options { wrapper, ..Options::default() });
-        let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
-        client.send("bob", 1, "first", b"{}").expect("sent");
-        let response = client.recv(TIMEOUT).expect("a connection");
+        let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
+        client.send("bob", 1, "first", b"{}").expect("send failed");
+        let response = client.recv(TIMEOUT).expect("connection closed");
         assert!(matches!(&response, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{script}: {response:?}");
         wait_until("lines to be dropped", || server.metric("log_lines_dropped_total") > 0);
         server.kill9();
@@ -193,21 +193,22 @@ fn server_starts_with_arguments_of_upstream_image() {
     let dir = TempDir::new();
     let file = dir.path().join("wk.yaml");
     let ready = dir.path().join("ready");
-    std::fs::write(&file, "\u{feff}mode: \"release\"\r\nexternal:\r\n  ip: \"2001:db8::5\"\r\n").expect("written");
+    std::fs::write(&file, "\u{feff}mode: \"release\"\r\nexternal:\r\n  ip: \"2001:db8::5\"\r\n")
+        .expect("failed to write the file");
     let config = format!("--config={}", file.display());
     let mut command = wukongim(&[&config, "--ignoreMissingConfig=true", "--storage-reserve=900TiB"]);
     let ports = Ports::claim();
     server::configure(&mut command, dir.path(), &ports);
     command.env_remove("WK_EXTERNAL_IP").env("WK_READY_FILE", &ready);
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("failed to spawn the process");
     wait_for("the server", TIMEOUT, || ready.exists().then_some(()));
     let pid = Pid::from_child(&child);
-    // Nobody's terminal has gone: it stays, and ends as usual.
-    kill_process(pid, Signal::HUP).expect("it runs");
+    // SIGHUP must not stop the server, because no terminal was closed. SIGTERM must still stop it cleanly.
+    kill_process(pid, Signal::HUP).expect("failed to send the signal");
     std::thread::sleep(Duration::from_millis(300));
-    assert!(child.try_wait().expect("a child of ours").is_none(), "it ends by SIGHUP");
-    kill_process(pid, Signal::TERM).expect("it runs");
-    let out = child.wait_with_output().expect("its output");
+    assert!(child.try_wait().expect("failed to poll the process").is_none(), "the server exited on SIGHUP");
+    kill_process(pid, Signal::TERM).expect("failed to send the signal");
+    let out = child.wait_with_output().expect("failed to read the output");
     assert_eq!(out.status.code(), Some(0), "{}", combined_output(&out));
     let (tcp, ws) = (ports.tcp.number(), ports.ws.number());
     let route_line = format!("GET /route: [2001:db8::5]:{tcp}, ws://[2001:db8::5]:{ws}\n");
@@ -219,14 +220,14 @@ fn port_in_use_is_named_in_startup_error() {
     let ports = Ports::claim();
     for port in [&ports.tcp, &ports.ws, &ports.http] {
         let dir = TempDir::new();
-        let listener = Listener::bind(port.number()).expect("nobody has it");
+        let listener = Listener::bind(port.number()).expect("failed to bind");
         let text = startup_error(dir.path(), &ports, &[]);
         assert_contains_all(&text, &["cannot listen on", &port.number().to_string(), "choose another"]);
         drop(listener);
     }
 }
 
-/// The listeners of a server are shared by its threads, which must not let a second server in unnoticed.
+/// The server's threads share their ports with `SO_REUSEPORT`. That must not let a second server bind the same ports.
 #[test]
 fn second_server_cannot_bind_same_port() {
     let first = Server::start(Options::default());
@@ -241,7 +242,7 @@ fn sigterm_shuts_down_cleanly_and_data_dir_reopens() {
     let mut server = Server::start(Options::default());
     for shutdowns in 1..=2 {
         assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail());
-        // A stop that runs into one of its deadlines prints another line.
+        // A shutdown that exceeds one of its deadlines prints a different line.
         let clean_shutdowns = server.log().lines().filter(|line| line.trim() == "stopped").count();
         assert_eq!(clean_shutdowns, shutdowns, "{}", server.log_tail());
         server.launch();
@@ -252,32 +253,33 @@ fn sigterm_shuts_down_cleanly_and_data_dir_reopens() {
 #[test]
 fn check_data_runs_only_on_unused_data_dir() {
     let mut server = Server::start(Options::default());
-    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
-    client.send("bob", 1, "first", b"{}").expect("sent");
-    let response = client.recv(TIMEOUT).expect("a connection");
+    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
+    client.send("bob", 1, "first", b"{}").expect("send failed");
+    let response = client.recv(TIMEOUT).expect("connection closed");
     assert!(matches!(&response, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{response:?}");
     let dir = server.data_dir();
-    let check = || wukongim(&["check-data"]).arg(&dir).output().expect("it runs");
+    let check = || wukongim(&["check-data"]).arg(&dir).output().expect("failed to run the command");
     let busy = check();
     assert_eq!(busy.status.code(), Some(1), "{}", combined_output(&busy));
     assert_contains_all(&combined_output(&busy), &["in use by process", &server.pid().to_string()]);
-    // As a crash leaves it, and as a stop does.
+    // Check the directory after a crash, and then after a clean shutdown.
     server.kill9();
     let crashed = check();
     assert_eq!(crashed.status.code(), Some(0), "{}", combined_output(&crashed));
-    assert_contains_all(&combined_output(&crashed), &["1 messages", "1 dedup rows", "All is well."]);
+    assert_contains_all(&combined_output(&crashed), &["1 messages", "1 dedup rows", "No problems found."]);
     server.launch();
     server.sigterm();
     assert_eq!(check().status.code(), Some(0), "{}", combined_output(&check()));
     server.launch();
 }
 
-/// All files and folders below one that others may read or write. The database deletes its temporary files while this
-/// looks: what is gone again is open to nobody.
+/// Returns all files and directories under `dir` on which the group or other users have any permission.
+///
+/// Skips files that disappear during the scan, because the database deletes its temporary files concurrently.
 fn paths_open_to_others(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
-    for entry in std::fs::read_dir(dir).expect("a folder") {
-        let path = entry.expect("an entry").path();
+    for entry in std::fs::read_dir(dir).expect("failed to read the directory") {
+        let path = entry.expect("failed to read a directory entry").path();
         let metadata = match std::fs::symlink_metadata(&path) {
             Ok(metadata) => metadata,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
@@ -296,17 +298,18 @@ fn paths_open_to_others(dir: &Path) -> Vec<PathBuf> {
 #[test]
 fn server_files_are_accessible_only_to_owner() {
     let root = TempDir::new();
-    let set_mode =
-        |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
+    let set_mode = |path: &Path, mode| {
+        std::fs::set_permissions(path, Permissions::from_mode(mode)).expect("failed to set permissions")
+    };
     let data = root.path().join("data");
-    std::fs::create_dir(&data).expect("a folder that was there before");
+    std::fs::create_dir(&data).expect("failed to create the directory");
     set_mode(&data, 0o755);
     let mut options = Options::default().env("WK_DATADIR", &data).arg("--record").arg(root.path().join("record"));
     options.wrapper = ["sh", "-c", "umask 022; exec \"$0\" \"$@\""].map(Into::into).to_vec();
     let mut server = Server::start(options);
-    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
-    client.send("bob", 1, "first", b"{}").expect("sent");
-    client.recv(TIMEOUT).expect("a connection").expect("an answer");
+    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
+    client.send("bob", 1, "first", b"{}").expect("send failed");
+    client.recv(TIMEOUT).expect("connection closed").expect("timed out waiting for a response");
     assert!(data.join("db").is_dir() && root.path().join("record").is_dir());
     let exposed = |server: &Server| -> BTreeSet<PathBuf> {
         paths_open_to_others(root.path()).into_iter().chain(paths_open_to_others(server.dir())).collect()
@@ -314,12 +317,12 @@ fn server_files_are_accessible_only_to_owner() {
     let mut created_by_test = BTreeSet::from([data.clone(), server.dir().join("server.log")]);
     assert_eq!(exposed(&server), created_by_test);
 
-    // What an older version left is closed at the next start; what a link leads to is not ours.
+    // The next start must restrict the permissions that an older version left open, without following symlinks.
     assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail());
     let foreign = root.path().join("foreign");
-    std::fs::write(&foreign, "").expect("written");
+    std::fs::write(&foreign, "").expect("failed to write the file");
     set_mode(&foreign, 0o644);
-    std::os::unix::fs::symlink(&foreign, data.join("db/link")).expect("a link");
+    std::os::unix::fs::symlink(&foreign, data.join("db/link")).expect("failed to create the symlink");
     for name in ["IDENTITY", "floor", "db/CURRENT"] {
         set_mode(&data.join(name), 0o644);
     }
@@ -327,7 +330,7 @@ fn server_files_are_accessible_only_to_owner() {
     server.launch();
     created_by_test.insert(foreign);
     assert_eq!(exposed(&server), created_by_test);
-    assert_contains_all(&server.log(), &["4 modes were changed", "could be read by other users"]);
+    assert_contains_all(&server.log(), &["files=4\n", "could be read by other users"]);
 }
 
 #[test]
@@ -335,25 +338,25 @@ fn sync_failure_exits_process_without_sendack() {
     let dir = TempDir::new();
     let fail_sync_file = dir.path().join("broken");
     let mut server = Server::start(Options::default().arg("--test-fail-sync-file").arg(&fail_sync_file));
-    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
-    client.send("bob", 1, "first", b"{}").expect("sent");
-    let response = client.recv(TIMEOUT).expect("a connection");
+    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
+    client.send("bob", 1, "first", b"{}").expect("send failed");
+    let response = client.recv(TIMEOUT).expect("connection closed");
     assert!(matches!(&response, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{response:?}");
-    std::fs::write(&fail_sync_file, "").expect("the disk breaks");
-    client.send("bob", 1, "second", b"{}").expect("sent");
+    std::fs::write(&fail_sync_file, "").expect("failed to inject the sync failure");
+    client.send("bob", 1, "second", b"{}").expect("send failed");
     let response = client.recv(TIMEOUT);
-    assert!(matches!(response, Err(RecvError::Closed(_))), "no promise, no refusal: {response:?}");
+    assert!(matches!(response, Err(RecvError::Closed(_))), "expected a close without a SENDACK: {response:?}");
     assert_eq!(server.wait_exit().code(), Some(70), "{}", server.log_tail());
     assert_contains_all(&server.log(), &["disk failed"]);
 
-    std::fs::remove_file(&fail_sync_file).expect("the disk is mended");
+    std::fs::remove_file(&fail_sync_file).expect("failed to clear the sync failure");
     server.launch();
     let stored = server.api().person_messages("ann", "bob", 1);
     let msg_nos: Vec<&str> = stored.iter().map(|s| s.client_msg_no.as_str()).collect();
     assert!(msg_nos == ["first"] || msg_nos == ["first", "second"], "{msg_nos:?}");
 }
 
-/// `wukongim chat` between pipes.
+/// A `wukongim chat` process whose stdin and stdout are pipes.
 struct ChatTerminal {
     child: Child,
     stdin: Option<ChildStdin>,
@@ -368,9 +371,9 @@ impl ChatTerminal {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("the chat starts");
+            .expect("failed to spawn the chat client");
         let (line_sender, lines) = channel();
-        let out = BufReader::new(child.stdout.take().expect("piped"));
+        let out = BufReader::new(child.stdout.take().expect("stdout is not piped"));
         std::thread::spawn(move || {
             for line in out.lines().map_while(Result::ok) {
                 let _ = line_sender.send(line);
@@ -383,14 +386,14 @@ impl ChatTerminal {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("a child of ours");
+        kill_process(Pid::from_child(&self.child), signal).expect("failed to send the signal");
     }
 
     fn type_line(&mut self, line: &str) {
-        writeln!(self.stdin.as_mut().expect("open"), "{line}").expect("it reads");
+        writeln!(self.stdin.as_mut().expect("stdin is closed"), "{line}").expect("write failed");
     }
 
-    /// Waits for a line that holds `text`.
+    /// Waits for an output line that contains `text`, and returns it.
     fn wait_for_line(&mut self, text: &str) -> String {
         wait_for(&format!("'{text}' on the screen"), TIMEOUT, || {
             self.screen.extend(self.lines.try_iter());
@@ -401,7 +404,7 @@ impl ChatTerminal {
     fn quit(mut self) -> Option<i32> {
         self.stdin = None;
         let child = &mut self.child;
-        wait_for("the chat to end", TIMEOUT, || child.try_wait().expect("a child of ours")).code()
+        wait_for("the chat to end", TIMEOUT, || child.try_wait().expect("failed to poll the process")).code()
     }
 }
 
@@ -427,7 +430,8 @@ fn two_users_chat_in_terminals_across_server_crash() {
     assert!(bob.wait_for_line("hello ann").contains("seq 2 ✓"), "{:?}", bob.screen);
     ann.wait_for_line("bob (seq 2): hello ann");
 
-    // Stored commands count their own seqs: they are not taken for the messages 1 and 2, nor is the next message for the third of them.
+    // Stored commands have their own seqs. The client must not treat commands 1 and 2 as duplicates of messages 1 and
+    // 2, nor message 3 as a duplicate of command 3.
     for payload in ["Y21kIDE=", "Y21kIDI=", "Y21kIDM="] {
         let command = serde_json::json!({
             "header": {"sync_once": 1}, "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": payload,
@@ -438,21 +442,25 @@ fn two_users_chat_in_terminals_across_server_crash() {
         bob.wait_for_line(&format!("ann (command): cmd {n}"));
     }
 
-    // A crash of the server: what is typed meanwhile goes out when it is back. Bob comes back only after that.
+    // A line typed while the server is down is sent after the restart. Bob is paused, so he reconnects only after that.
     bob.signal(Signal::STOP);
     server.kill9();
-    ann.wait_for_line("the server is gone");
+    ann.wait_for_line("connection lost");
     ann.type_line("are you still there?");
     server.launch();
     assert!(ann.wait_for_line("✓): are you still there?").contains("seq 3"), "{:?}", ann.screen);
     bob.signal(Signal::CONT);
-    bob.wait_for_line("connected again");
+    bob.wait_for_line("reconnected");
     bob.wait_for_line("ann (seq 3): are you still there?");
     ann.type_line("good");
     bob.wait_for_line("ann (seq 4): good");
     ann.wait_for_line("✓): good");
     for screen in [&ann.screen, &bob.screen] {
-        assert_eq!(screen.iter().filter(|line| line.contains("(seq ")).count(), 4, "each once: {screen:?}");
+        assert_eq!(
+            screen.iter().filter(|line| line.contains("(seq ")).count(),
+            4,
+            "each message must appear once: {screen:?}"
+        );
     }
     assert_eq!((ann.quit(), bob.quit()), (Some(0), Some(0)));
 
@@ -465,7 +473,8 @@ fn two_users_chat_in_terminals_across_server_crash() {
 fn chat_without_server_reports_error() {
     let ports = Ports::claim();
     let addr = format!("127.0.0.1:{}", ports.tcp.number());
-    let out = wukongim(&["chat", "--uid", "a", "--to", "b", "--addr", &addr]).output().expect("it runs");
+    let out =
+        wukongim(&["chat", "--uid", "a", "--to", "b", "--addr", &addr]).output().expect("failed to run the command");
     assert!(!out.status.success());
     assert_contains_all(&combined_output(&out), &[&addr]);
 }

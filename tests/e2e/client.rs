@@ -1,4 +1,4 @@
-//! The async client against the real server, over both transports, while connections break.
+//! Tests the async client against a real server, over TCP and WebSocket, including connection failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +16,14 @@ async fn login(addr: &str, uid: &str) -> (Client, Inbox) {
 }
 
 async fn next_message(inbox: &mut Inbox) -> Message {
-    timeout(TIMEOUT, inbox.next_message()).await.expect("a message in time").expect("a client that lives")
+    timeout(TIMEOUT, inbox.next_message())
+        .await
+        .expect("timed out waiting for a message")
+        .expect("the client has stopped")
 }
 
-/// Stands between a client and the server. When it is told to, it lets the next thing that the client says pass, and cuts
-/// the connection instead of handing on the answer.
+/// A TCP proxy that can drop a response. If `drop_next` is set, it still forwards the request, but closes the
+/// connection instead of forwarding the response.
 struct AckDroppingProxy {
     addr: String,
     drop_next: Arc<AtomicBool>,
@@ -28,13 +31,13 @@ struct AckDroppingProxy {
 
 impl AckDroppingProxy {
     async fn start(server: String) -> AckDroppingProxy {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let addr = listener.local_addr().expect("an address").to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+        let addr = listener.local_addr().expect("failed to get the local address").to_string();
         let drop_next = Arc::new(AtomicBool::new(false));
         let shared_flag = drop_next.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                let server = TcpStream::connect(&server).await.expect("the server listens");
+                let server = TcpStream::connect(&server).await.expect("failed to connect to the server");
                 tokio::spawn(relay(client, server, shared_flag.clone()));
             }
         });
@@ -46,7 +49,7 @@ async fn relay(mut client: TcpStream, mut server: TcpStream, drop_next: Arc<Atom
     let (mut request, mut response) = ([0; 4096], [0; 4096]);
     loop {
         tokio::select! {
-            Ok(n @ 1..) = client.read(&mut request) => server.write_all(&request[..n]).await.expect("the server takes it"),
+            Ok(n @ 1..) = client.read(&mut request) => server.write_all(&request[..n]).await.expect("failed to forward the request"),
             Ok(n @ 1..) = server.read(&mut response) => {
                 if drop_next.swap(false, Ordering::Relaxed) || client.write_all(&response[..n]).await.is_err() {
                     return;
@@ -65,18 +68,18 @@ async fn lost_sendack_does_not_lose_or_duplicate_message() {
         let (client, mut inbox) = login(&format!("{scheme}://{}", proxy.addr), name).await;
         let (_bob, mut bob_inbox) = login(&server.tcp(), "bob").await;
         let bob = Channel::person("bob");
-        assert_eq!(client.send_text(&bob, "one").await.expect("stored").message_seq, 1);
+        assert_eq!(client.send_text(&bob, "one").await.expect("send failed").message_seq, 1);
         proxy.drop_next.store(true, Ordering::Relaxed);
-        assert_eq!(client.send_text(&bob, "two").await.expect("stored").message_seq, 2);
+        assert_eq!(client.send_text(&bob, "two").await.expect("send failed").message_seq, 2);
         assert!(matches!(inbox.next().await, Some(Notification::Disconnected(_))));
         assert!(matches!(inbox.next().await, Some(Notification::Connected)));
-        assert_eq!(client.send_text(&bob, "three").await.expect("stored").message_seq, 3);
+        assert_eq!(client.send_text(&bob, "three").await.expect("send failed").message_seq, 3);
         for text in ["one", "two", "three"] {
             let message = next_message(&mut bob_inbox).await;
             assert_eq!((message.text().as_deref(), message.from.as_str()), (Some(text), name));
         }
         let page = Api::new(&server.http()).history("bob", &Channel::person(name), HistoryRange::Newest, 10).await;
-        assert_eq!(page.expect("a page").messages.len(), 3, "each is there once");
+        assert_eq!(page.expect("failed to fetch history").messages.len(), 3, "each message must be stored once");
     }
 }
 
@@ -85,7 +88,7 @@ async fn message_sent_while_server_is_down_is_stored_after_restart() {
     let mut server = Server::start(Options::default());
     let (ann, mut inbox) = login(&server.tcp(), "ann").await;
     let bob = Channel::person("bob");
-    assert_eq!(ann.send_text(&bob, "before").await.expect("stored").message_seq, 1);
+    assert_eq!(ann.send_text(&bob, "before").await.expect("send failed").message_seq, 1);
     server.kill9();
     assert!(matches!(inbox.next().await, Some(Notification::Disconnected(_))));
     let pending_send = tokio::spawn(async move { ann.send_text(&bob, "meanwhile").await });
@@ -93,8 +96,9 @@ async fn message_sent_while_server_is_down_is_stored_after_restart() {
         server.launch();
         server
     });
-    let _server = restart.await.expect("it starts again");
-    let receipt = timeout(TIMEOUT, pending_send).await.expect("in time").expect("no panic").expect("stored");
+    let _server = restart.await.expect("restart failed");
+    let receipt =
+        timeout(TIMEOUT, pending_send).await.expect("timed out").expect("the task panicked").expect("send failed");
     assert_eq!(receipt.message_seq, 2);
 }
 
@@ -104,35 +108,39 @@ async fn backend_manages_group_through_api_client() {
     let (api, team) = (Api::new(&server.http()), Channel::group("team"));
     assert!(Client::connect(&server.tcp(), Login::new("bob")).await.is_err());
     let token = Token { uid: "bob".into(), token: "secret".into(), ..Token::default() };
-    api.set_token(&token).await.expect("stored");
+    api.set_token(&token).await.expect("failed to set the token");
     let login = Login { token: "secret".into(), ..Login::new("bob") };
-    let (bob, mut inbox) = Client::connect(&server.tcp(), login).await.expect("the right token");
-    let online = api.online_devices(&["ann", "bob"]).await.expect("an answer");
+    let (bob, mut inbox) = Client::connect(&server.tcp(), login).await.expect("login with a valid token failed");
+    let online = api.online_devices(&["ann", "bob"]).await.expect("request failed");
     assert_eq!(online.iter().map(|d| d.uid.as_str()).collect::<Vec<_>>(), ["bob"]);
 
-    api.create_channel(&team, &["ann"]).await.expect("made");
+    api.create_channel(&team, &["ann"]).await.expect("failed to create the channel");
     assert!(bob.send_text(&team, "let me in").await.is_err());
-    api.add_members(&team, &["bob"]).await.expect("added");
+    api.add_members(&team, &["bob"]).await.expect("failed to add members");
     let draft = Draft::text(&team, "welcome");
-    let receipt = api.send("ann", &draft).await.expect("stored");
-    assert_eq!(api.send("ann", &draft).await.expect("known"), receipt, "sent again it is the same message");
+    let receipt = api.send("ann", &draft).await.expect("send failed");
+    assert_eq!(
+        api.send("ann", &draft).await.expect("resend failed"),
+        receipt,
+        "a resend must return the original receipt"
+    );
     let message = next_message(&mut inbox).await;
     assert_eq!((message.channel, message.from, message.message_seq), (team.clone(), "ann".to_owned(), 1));
 
-    let conversations = api.conversations("bob", 5).await.expect("a list");
+    let conversations = api.conversations("bob", 5).await.expect("failed to sync conversations");
     assert_eq!(
         (conversations.len(), &conversations[0].channel, conversations[0].unread, conversations[0].recents.len()),
         (1, &team, 1, 1)
     );
-    api.clear_unread("bob", &team).await.expect("read");
-    assert_eq!(api.conversations("bob", 5).await.expect("a list")[0].unread, 0);
-    bob.send_text(&team, "thanks").await.expect("a member may write");
+    api.clear_unread("bob", &team).await.expect("failed to clear the unread count");
+    assert_eq!(api.conversations("bob", 5).await.expect("failed to sync conversations")[0].unread, 0);
+    bob.send_text(&team, "thanks").await.expect("a member must be able to send");
     for (range, texts, more) in [
         (HistoryRange::Newest, &["welcome", "thanks"][..], false),
         (HistoryRange::From(2), &["thanks"], false),
         (HistoryRange::UpTo(1), &["welcome"], false),
     ] {
-        let page = api.history("bob", &team, range, 10).await.expect("a page");
+        let page = api.history("bob", &team, range, 10).await.expect("failed to fetch history");
         let actual: Vec<String> = page.messages.iter().filter_map(Message::text).collect();
         assert_eq!(
             (actual.as_slice(), page.more),
@@ -141,23 +149,28 @@ async fn backend_manages_group_through_api_client() {
     }
 
     let for_cid = SendOptions { audience: &["cid"], ..SendOptions::default() };
-    api.send_with("ann", &Draft::text(&team, "aside"), for_cid).await.expect("stored");
-    assert_eq!(api.history("bob", &team, HistoryRange::From(3), 10).await.expect("a page").messages, []);
+    api.send_with("ann", &Draft::text(&team, "only for cid"), for_cid).await.expect("send failed");
+    assert_eq!(
+        api.history("bob", &team, HistoryRange::From(3), 10).await.expect("failed to fetch history").messages,
+        []
+    );
     let (cid, with_check) = (Channel::person("cid"), SendOptions { check: true, ..SendOptions::default() });
-    api.set_flags(&cid, ChannelFlags { allow_list_only: true, ..ChannelFlags::default() }).await.expect("set");
+    api.set_flags(&cid, ChannelFlags { allow_list_only: true, ..ChannelFlags::default() })
+        .await
+        .expect("failed to set the flags");
     for friends in [&["ann"][..], &[]] {
-        api.set_allow_list(&cid, friends).await.expect("set");
+        api.set_allow_list(&cid, friends).await.expect("failed to set the allow list");
         assert_eq!(api.send_with("ann", &Draft::text(&cid, "hi"), with_check).await.is_err(), friends.is_empty());
     }
 
-    api.add_to_deny_list(&team, &["bob"]).await.expect("denied");
+    api.add_to_deny_list(&team, &["bob"]).await.expect("failed to update the deny list");
     assert!(bob.send_text(&team, "?").await.is_err());
-    api.remove_from_deny_list(&team, &["bob"]).await.expect("allowed");
-    bob.send_text(&team, "!").await.expect("allowed again");
-    api.remove_members(&team, &["bob"]).await.expect("removed");
-    api.disband(&team).await.expect("disbanded");
+    api.remove_from_deny_list(&team, &["bob"]).await.expect("failed to update the deny list");
+    bob.send_text(&team, "!").await.expect("send failed");
+    api.remove_members(&team, &["bob"]).await.expect("failed to remove members");
+    api.disband(&team).await.expect("failed to disband the channel");
     assert!(matches!(api.send("ann", &Draft::text(&team, "late")).await, Err(ApiError::Refused(_))));
-    api.sign_out("bob", None).await.expect("signed out");
-    let ended = timeout(TIMEOUT, inbox.next()).await.expect("in time");
+    api.sign_out("bob", None).await.expect("sign-out failed");
+    let ended = timeout(TIMEOUT, inbox.next()).await.expect("timed out");
     assert!(matches!(ended, Some(Notification::Ended(_))), "{ended:?}");
 }

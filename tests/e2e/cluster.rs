@@ -1,4 +1,4 @@
-//! Three real processes: how they become a cluster, who is turned away, and that they are one service, also while one of them is dead.
+//! Tests a cluster of three real processes: bootstrap, rejection of misconfigured nodes, admin requests and failover.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -14,15 +14,15 @@ use wukong_tests::server_binary;
 use wukong_tests::support::cluster::SECRET;
 use wukong_tests::support::{Cluster, Options, Server, TIMEOUT, wait_until};
 
-/// A start with these options ends, and says this.
+/// Asserts that starting `server` with `options` fails with exit code 1 and prints `expected_error`.
 #[track_caller]
 fn assert_start_fails(server: &mut Server, options: Options, expected_error: &str) {
     let (original_options, log_offset) = (std::mem::replace(&mut server.options, options), server.log().len());
-    server.spawn().expect("a process");
+    server.spawn().expect("failed to spawn the server");
     assert_eq!(server.wait_exit().code(), Some(1));
     assert!(
         server.log()[log_offset..].lines().any(|line| line.starts_with("wukongim: ") && line.contains(expected_error)),
-        "no \"{expected_error}\""
+        "no error line contains \"{expected_error}\""
     );
     server.options = original_options;
 }
@@ -36,46 +36,50 @@ fn empty_server() -> Server {
     Server::new(Options::default())
 }
 
-/// Exit code and output of `wukongim cluster`.
+/// Runs `wukongim cluster` against `server`, and returns its exit code and output.
 fn run_cluster_command(server: &Server, args: &str) -> (Option<i32>, String) {
     let out = Command::new(server_binary())
         .args(["cluster", "--http", &server.http()])
         .args(args.split(' '))
         .output()
-        .expect("it starts");
+        .expect("failed to run the command");
     (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 
 fn cluster_ids(cluster: &Cluster) -> BTreeSet<String> {
-    (0..3).map(|n| cluster.status(n)["cluster_id"].as_str().expect("an id").to_owned()).collect()
+    (0..3).map(|n| cluster.status(n)["cluster_id"].as_str().expect("missing id").to_owned()).collect()
 }
 
 #[test]
 fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
     let mut cluster = Cluster::with_node_list(3, &Options::default());
-    cluster.nodes[1].spawn().expect("a process");
-    cluster.nodes[1].wait_for_log("waiting for node 1, the founder");
-    cluster.nodes[0].spawn().expect("a process");
+    cluster.nodes[1].spawn().expect("failed to spawn the server");
+    cluster.nodes[1].wait_for_log("waiting for node 1, the bootstrap node");
+    cluster.nodes[0].spawn().expect("failed to spawn the server");
     for node in &cluster.nodes[..2] {
         node.wait_for_log("waiting for node 3");
         let probes = ["/healthz", "/health", "/readyz", "/route"].map(|path| node.api().get(path));
         assert_eq!(probes.each_ref().map(|response| response.status), [200, 500, 503, 503]);
         assert!(probes[2].body.contains("node 3"), "{probes:?}");
     }
-    assert_eq!(cluster.nodes[1].sigterm().code(), Some(0), "who waits can be stopped");
+    assert_eq!(cluster.nodes[1].sigterm().code(), Some(0), "a node must shut down cleanly during bootstrap");
     cluster.nodes[0].kill9();
     cluster.launch();
     let original_ids = cluster_ids(&cluster);
     assert_eq!(original_ids.len(), 1);
 
     cluster.nodes[1..].iter_mut().for_each(Server::kill9);
-    wait_until("the last node to say so", || cluster.nodes[0].api().get("/readyz").body.contains("no majority"));
+    wait_until("the last node to report the lost majority", || {
+        cluster.nodes[0].api().get("/readyz").body.contains("no majority")
+    });
     assert_eq!(cluster.nodes[0].api().get("/health").status, 500);
     let (code, output) = run_cluster_command(&cluster.nodes[0], "status");
     assert_eq!((code, output.matches("unreachable").count()), (Some(3), 2), "{output}");
-    cluster.nodes[0].wait_for_log("no link: cannot reach");
+    wait_until("the link error in the log", || {
+        cluster.nodes[0].log().lines().any(|line| line.contains("failed to open link") && line.contains("cannot reach"))
+    });
 
-    // No other node runs, so it is the stored state that refuses. A setting changes only with a new revision.
+    // No other node is running, so the error comes from the stored state. Changing a setting requires a new revision.
     assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
     let old_options = cluster.nodes[0].options.clone();
     assert_start_fails(&mut cluster.nodes[0], old_options.clone().arg("--token-auth"), "--settings-revision 1");
@@ -86,21 +90,25 @@ fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
     assert_eq!(cluster_ids(&cluster), original_ids);
     assert_eq!(cluster.status(2)["cluster_slot"]["stored"]["settings"]["tokenAuthOn"], "true");
     let (_, output) = run_cluster_command(&cluster.nodes[1], "status");
-    assert!(
-        output.contains("3 members, settings of revision 1, features of level 1. The nodes [1,2,3] vote"),
-        "{output}"
-    );
+    assert!(output.contains("3 members, settings revision 1, feature level 1. Voters: [1,2,3]."), "{output}");
 
     let log_offset = cluster.nodes[1].log().len();
     assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
-    wait_until("the others to name the stop", || {
-        cluster.nodes[1].log()[log_offset..].contains("that node was asked to stop")
+    wait_until("node 2 to log the shutdown of node 1", || {
+        cluster.nodes[1].log()[log_offset..].contains("the peer was asked to stop")
     });
-    assert_start_fails(&mut cluster.nodes[0], old_options.clone().arg("--token-auth"), "and --settings-revision 1");
+    assert_start_fails(
+        &mut cluster.nodes[0],
+        old_options.clone().arg("--token-auth"),
+        "and with --settings-revision 1",
+    );
     cluster.nodes[1..].iter_mut().for_each(Server::kill9);
     assert_start_fails(&mut cluster.nodes[0], old_options, "have been revised");
-    let checked =
-        Command::new(server_binary()).arg("check-data").arg(cluster.nodes[0].data_dir()).output().expect("it starts");
+    let checked = Command::new(server_binary())
+        .arg("check-data")
+        .arg(cluster.nodes[0].data_dir())
+        .output()
+        .expect("failed to run the command");
     let output = String::from_utf8_lossy(&checked.stdout);
     assert!(checked.status.success() && output.contains(" 1 cluster state"), "{output}");
 }
@@ -112,12 +120,12 @@ fn node_with_wrong_id_or_foreign_data_dir_fails_to_start() {
     let mut cluster = Cluster::with_node_list(3, &Options::default());
     let original_options = cluster.nodes[2].options.clone();
     assert_start_fails(&mut cluster.nodes[2], original_options.clone().arg("--node-id=9"), "Start it with --node-id 3");
-    fs::remove_dir_all(cluster.nodes[2].data_dir()).expect("its own folder");
+    fs::remove_dir_all(cluster.nodes[2].data_dir()).expect("failed to remove the data directory");
     cluster.launch();
     let third = &mut cluster.nodes[2];
     third.kill9();
-    fs::remove_dir_all(third.data_dir()).expect("its own folder");
-    fs::rename(other.nodes[2].data_dir(), third.data_dir()).expect("one file system");
+    fs::remove_dir_all(third.data_dir()).expect("failed to remove the data directory");
+    fs::rename(other.nodes[2].data_dir(), third.data_dir()).expect("failed to move the data directory");
     assert_start_fails(third, original_options, "belongs to another cluster");
 }
 
@@ -125,50 +133,50 @@ fn node_with_wrong_id_or_foreign_data_dir_fails_to_start() {
 fn node_with_stale_settings_does_not_block_other_nodes() {
     let mut cluster = Cluster::start(&Options::default());
     cluster.nodes.iter_mut().for_each(Server::kill9);
-    cluster.nodes[2].spawn().expect("a process");
-    wait_until("its port", || std::net::TcpStream::connect(cluster.nodes[2].http()).is_ok());
+    cluster.nodes[2].spawn().expect("failed to spawn the server");
+    wait_until("the HTTP port to open", || std::net::TcpStream::connect(cluster.nodes[2].http()).is_ok());
     wait_until("the stale node to run", || cluster.nodes[2].api().get("/readyz").body.contains("no majority"));
     for node in &mut cluster.nodes[..2] {
         node.options.args.extend(["--token-auth".into(), "--settings-revision=1".into()]);
-        node.spawn().expect("a process");
+        node.spawn().expect("failed to spawn the server");
     }
-    cluster.nodes[..2].iter_mut().for_each(|node| node.wait_until_ready().expect("a node that serves"));
-    assert_eq!(cluster.nodes[2].api().get("/readyz").status, 503, "with other settings it is not linked");
+    cluster.nodes[..2].iter_mut().for_each(|node| node.wait_until_ready().expect("the node did not become ready"));
+    assert_eq!(cluster.nodes[2].api().get("/readyz").status, 503, "a node with different settings must not be linked");
 }
 
 #[test]
 fn nodes_join_bootstrap_node_and_mismatches_are_rejected() {
     let mut cluster = Cluster::with_join(3, &Options::default());
-    cluster.nodes[..2].iter_mut().for_each(|node| node.spawn().expect("a process"));
-    cluster.nodes[0].wait_for_log("waiting for 1 more beside the nodes [1, 2]");
-    assert_start_fails(&mut empty_server(), join_options(&cluster, 2), "there is a node 2 already");
-    assert_start_fails(&mut empty_server(), join_options(&cluster, 1), "there is a node 1 already");
+    cluster.nodes[..2].iter_mut().for_each(|node| node.spawn().expect("failed to spawn the server"));
+    cluster.nodes[0].wait_for_log("waiting for 1 more in addition to nodes [1, 2]");
+    assert_start_fails(&mut empty_server(), join_options(&cluster, 2), "node id 2 is already in use");
+    assert_start_fails(&mut empty_server(), join_options(&cluster, 1), "node id 1 is already in use");
     assert_start_fails(
         &mut empty_server(),
-        join_options(&cluster, 3).arg("--cluster-secret=the secret of somebody else"),
+        join_options(&cluster, 3).arg("--cluster-secret=the secret of another cluster"),
         "secrets differ",
     );
     assert_start_fails(&mut empty_server(), join_options(&cluster, 3).arg("--token-auth"), "tokenAuthOn must be equal");
     let mut used = Server::start(Options::default().arg("--node-id=3"));
     used.kill9();
-    assert_start_fails(&mut used, join_options(&cluster, 3), "has served alone");
+    assert_start_fails(&mut used, join_options(&cluster, 3), "was used by a standalone node");
 
     cluster.launch();
     assert_eq!(cluster_ids(&cluster).len(), 1);
-    assert_start_fails(&mut empty_server(), join_options(&cluster, 4), "one too many");
+    assert_start_fails(&mut empty_server(), join_options(&cluster, 4), "the cluster is limited to its 3 nodes");
     assert_start_fails(&mut empty_server(), join_options(&cluster, 2), "another data directory as node 2");
 
     let bootstrap_node = &mut cluster.nodes[0];
     let original_options = bootstrap_node.options.clone();
     bootstrap_node.kill9();
-    assert_start_fails(bootstrap_node, Options::default().arg("--node-id=1"), "cannot serve alone");
+    assert_start_fails(bootstrap_node, Options::default().arg("--node-id=1"), "cannot be used standalone");
     assert_start_fails(
         bootstrap_node,
         original_options.clone().arg("--manager-token=not-for-logs"),
         "managerToken must be equal",
     );
     assert!(!bootstrap_node.log().contains("not-for-logs"));
-    fs::remove_dir_all(bootstrap_node.data_dir()).expect("its own folder");
+    fs::remove_dir_all(bootstrap_node.data_dir()).expect("failed to remove the data directory");
     assert_start_fails(bootstrap_node, original_options, "another data directory as node 1");
 }
 
@@ -184,10 +192,10 @@ fn any_node_serves_status_and_admin_requests_for_other_nodes() {
     assert_eq!(api.get("/route?node_id=3").json()["tcp_addr"], remote.tcp());
     assert_eq!(api.get("/varz?node_id=3").json()["server_id"], "3");
     assert_eq!(api.get("/varz?node_id=4").status, 400);
-    assert!(run_cluster_command(remote, "transfer 17 --to 4").1.contains("of the nodes [1, 2, 3]"));
+    assert!(run_cluster_command(remote, "transfer 17 --to 4").1.contains("in a cluster with nodes [1, 2, 3]"));
     wait_until("the metrics", || api.get("/metrics").body.contains("wukongim_cluster_nodes 3\n"));
 
-    // The slots are the CRC-32 of the uids, modulo 64. Leaders may still move for balance.
+    // The slot of a uid is its CRC-32 modulo 64. Retry, because rebalancing may still move leaders.
     wait_until("routes to the leaders", || {
         let (status, batch) = (cluster.status(0), api.post("/route/batch", &json!(["a", "b", "c", "d"])).json());
         [("a", 3), ("b", 57), ("c", 47), ("d", 12)].into_iter().all(|(uid, slot)| {
@@ -198,68 +206,79 @@ fn any_node_serves_status_and_admin_requests_for_other_nodes() {
                     && group["uids"].as_array().is_some_and(|uids| uids.contains(&json!(uid)))
             };
             remote.api().get(&format!("/route?uid={uid}")).json()["tcp_addr"] == expected_addr
-                && batch.as_array().expect("groups").iter().any(is_expected_group)
+                && batch.as_array().expect("expected an array of routes").iter().any(is_expected_group)
         })
     });
 
-    // It is refused while the slot moves for balance.
+    // Retry, because a transfer is rejected while rebalancing moves the slot.
     for to in [1, 2] {
-        let expected = (Some(0), format!("Slot 17 was handed to node {to}.\n"));
+        let expected = (Some(0), format!("Transferred slot 17 to node {to}.\n"));
         wait_until("a transfer", || run_cluster_command(remote, &format!("transfer 17 --to {to}")) == expected);
-        wait_until("its new leader", || cluster.status(2)["slots"][17]["leader_id"] == to);
+        wait_until("the new leader of slot 17", || cluster.status(2)["slots"][17]["leader_id"] == to);
     }
 
-    // Slot 3 is that of "a".
-    let a = Connection::connect(&remote.tcp(), &Login::new("a")).expect("a login");
-    wait_until("a far leader in /connz", || {
+    // The uid "a" hashes to slot 3.
+    let a = Connection::connect(&remote.tcp(), &Login::new("a")).expect("login failed");
+    wait_until("a remote leader in /connz", || {
         run_cluster_command(remote, "transfer 3 --to 1");
         remote.api().get("/connz").json()["connections"][0]["leader_id"] == 1
     });
     drop(a);
-    wait_until("the connection to end", || remote.api().get("/connz").json()["connections"] == json!([]));
+    wait_until("the connection to close", || remote.api().get("/connz").json()["connections"] == json!([]));
 
     for path in ["/conn/remove", "/conn/kick"] {
-        let _ann = Connection::connect(&remote.tcp(), &Login::new("ann")).expect("a login");
+        let _ann = Connection::connect(&remote.tcp(), &Login::new("ann")).expect("login failed");
         let first_conn = || api.get("/connz?node_id=3").json()["connections"][0].clone();
         let row = first_conn();
         assert_eq!((&row["uid"], &row["node_id"]), (&json!("ann"), &json!(3)));
         assert_eq!(api.get("/connz").json()["connections"], json!([]));
         assert_eq!(api.post(path, &json!({"uid": "ann", "conn_id": row["id"], "node_id": 3})).status, 200);
-        wait_until("the connection to end", || first_conn().is_null());
+        wait_until("the connection to close", || first_conn().is_null());
     }
 }
 
 async fn expect_message(inbox: &mut Inbox, text: &str, seq: u64) {
-    let message =
-        timeout(TIMEOUT, inbox.next_message()).await.expect("a message in time").expect("a client that lives");
+    let message = timeout(TIMEOUT, inbox.next_message())
+        .await
+        .expect("timed out waiting for a message")
+        .expect("the client has stopped");
     assert_eq!((message.text().as_deref(), message.message_seq), (Some(text), seq));
 }
 
-/// Enough pairs that each node leads users and channels of some.
+/// Number of user pairs. It is large enough that every node leads some of the users and channels.
 const PAIRS: usize = 8;
 
-/// In each pair ann writes to bob, and the back end to their group.
+/// For each pair, sends one message from ann to bob and one from the backend to their group, and checks delivery.
 async fn exchange_messages(pairs: &mut [[(Client, Inbox); 2]], backend: &Api, seq: u64) {
     for (n, [(ann, ann_inbox), (_, bob_inbox)]) in pairs.iter_mut().enumerate() {
         let (bob, text) = (Channel::person(&format!("bob{n}")), format!("round {seq}"));
-        let receipt = timeout(TIMEOUT, ann.send_text(&bob, &text)).await.expect("an answer in time").expect("stored");
+        let receipt = timeout(TIMEOUT, ann.send_text(&bob, &text))
+            .await
+            .expect("timed out waiting for a SENDACK")
+            .expect("send failed");
         assert_eq!(receipt.message_seq, seq);
         expect_message(bob_inbox, &text, seq).await;
-        backend.send("office", &Draft::text(&Channel::group(&format!("team{n}")), "news")).await.expect("stored");
+        backend
+            .send("system_bot", &Draft::text(&Channel::group(&format!("team{n}")), "news"))
+            .await
+            .expect("send failed");
         expect_message(ann_inbox, "news", seq).await;
         expect_message(bob_inbox, "news", seq).await;
     }
 }
 
-/// A survivor has every metric that docs/operations/cluster.md tells operators to watch, and these have moved.
+/// Asserts that `survivor` exports every metric that docs/operations/cluster.md lists, and that the metrics show the
+/// failover.
 fn assert_failover_metrics(survivor: &Server) {
     let value = |name: &str| {
         let (metrics, name) = (survivor.metrics(), format!("wukongim_{name}"));
         let values = metrics.lines().filter(|line| line.starts_with(&name)).filter_map(|line| line.rsplit(' ').next());
-        values.map(|value| value.parse::<f64>().expect("a number")).reduce(|a, b| a + b)
+        values.map(|value| value.parse::<f64>().expect("expected a number")).reduce(|a, b| a + b)
     };
-    let table =
-        include_str!("../../docs/operations/cluster.md").split_once("| `wukongim_` |").expect("the table of metrics").1;
+    let table = include_str!("../../docs/operations/cluster.md")
+        .split_once("| `wukongim_` |")
+        .expect("missing table of metrics")
+        .1;
     let cells = table.lines().skip(2).map_while(|row| row.split('|').nth(1));
     let names: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(names.len() >= 20, "{names:?}");
@@ -279,19 +298,22 @@ async fn users_chat_across_nodes_during_node_crash_and_restart() {
     let mut pairs = Vec::new();
     for n in 0..PAIRS {
         let (ann, bob) = (format!("ann{n}"), format!("bob{n}"));
-        apis[0].create_channel(&Channel::group(&format!("team{n}")), &[&ann, &bob]).await.expect("made");
+        apis[0]
+            .create_channel(&Channel::group(&format!("team{n}")), &[&ann, &bob])
+            .await
+            .expect("failed to create the channel");
         let login = async |index: usize, uid| {
-            Client::connect(&cluster.nodes[index].tcp(), Login::new(uid)).await.expect("a login")
+            Client::connect(&cluster.nodes[index].tcp(), Login::new(uid)).await.expect("login failed")
         };
         pairs.push([login(1, &ann).await, login(2, &bob).await]);
-        assert_eq!(apis[0].online_devices(&[&ann, &bob]).await.expect("an answer").len(), 2);
+        assert_eq!(apis[0].online_devices(&[&ann, &bob]).await.expect("request failed").len(), 2);
     }
     exchange_messages(&mut pairs, &apis[0], 1).await;
-    assert_ne!(cluster.status(0)["nodes"][0]["slots_led"], 0, "its death would prove nothing");
+    assert_ne!(cluster.status(0)["nodes"][0]["slots_led"], 0, "the node to kill must lead some slots");
     cluster.nodes[0].kill9();
     exchange_messages(&mut pairs, &apis[1], 2).await;
-    // Its client blocks, which the thread of a runtime may not.
-    thread::scope(|s| s.spawn(|| assert_failover_metrics(&cluster.nodes[1])).join()).expect("the metrics");
+    // The HTTP client blocks, which is not allowed on a runtime thread.
+    thread::scope(|s| s.spawn(|| assert_failover_metrics(&cluster.nodes[1])).join()).expect("the metrics check failed");
     cluster.launch();
     exchange_messages(&mut pairs, &apis[0], 3).await;
 
@@ -310,12 +332,12 @@ async fn users_chat_across_nodes_during_node_crash_and_restart() {
         }
         cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.sigterm().code(), Some(0)));
     });
-    read_and_stop.await.expect("all is there");
+    read_and_stop.await.expect("the final checks failed");
 }
 
-/// As real back ends send: without a `client_msg_no`.
+/// Returns a request body without a `client_msg_no`, which real backends often omit.
 fn group_message(group: usize) -> Value {
-    json!({"from_uid": "office", "channel_id": format!("team{group}"), "channel_type": 2, "payload": "bmV3cw=="})
+    json!({"from_uid": "system_bot", "channel_id": format!("team{group}"), "channel_type": 2, "payload": "bmV3cw=="})
 }
 
 #[test]
@@ -326,24 +348,24 @@ fn message_without_msg_no_is_stored_once_despite_leader_crash() {
         let group = json!({"channel_id": format!("team{n}"), "channel_type": 2, "subscribers": ["bob"]});
         assert_eq!(cluster.nodes[1].api().post("/channel", &group).status, 200);
     }
-    assert_ne!(cluster.status(1)["nodes"][0]["slots_led"], 0, "its death would prove nothing");
-    // What is sent to a node that stands still is under way when it dies.
+    assert_ne!(cluster.status(1)["nodes"][0]["slots_led"], 0, "the node to kill must lead some slots");
+    // Pause the node, so that the requests forwarded to it are still in flight when it is killed.
     cluster.nodes[0].signal(Signal::STOP);
     let call = |n| {
         let api = cluster.nodes[1].api();
         thread::spawn(move || api.post("/message/send", &group_message(n)))
     };
     let calls: Vec<_> = groups.clone().map(call).collect();
-    wait_until("the other leaders to answer", || calls.iter().any(JoinHandle::is_finished));
+    wait_until("the other leaders to respond", || calls.iter().any(JoinHandle::is_finished));
     cluster.nodes[0].kill9();
     for (n, call) in groups.zip(calls) {
-        let response = call.join().expect("an answer");
+        let response = call.join().expect("the request thread panicked");
         assert_eq!((response.status, &response.json()["message_seq"]), (200, &json!(1)), "{}", response.body);
         assert_eq!(cluster.nodes[2].api().channel_messages("bob", &format!("team{n}"), 2, 1).len(), 1);
     }
 }
 
-/// The time of day at which the milliseconds of message ids begin (semantics 4.9.1).
+/// Epoch of the timestamp in message ids, in Unix milliseconds (semantics 4.9.1).
 const ID_EPOCH_MS: i64 = 1_288_834_974_657;
 
 #[test]
@@ -351,11 +373,14 @@ fn message_ids_are_not_ahead_of_clock_after_quick_restart() {
     let mut cluster = Cluster::start(&Options::default());
     for to in ["ann", "bob", "cy"] {
         cluster.nodes[0].restart();
-        // The node that takes a batch gives its ids.
-        let batch = json!({"from_uid": "office", "subscribers": [to], "payload": "eA=="});
+        // The node that receives a batch assigns its message ids.
+        let batch = json!({"from_uid": "system_bot", "subscribers": [to], "payload": "eA=="});
         assert_eq!(cluster.nodes[0].api().post("/message/sendbatch", &batch).json()["fail_uids"], json!([]));
         let now = wukong_client::sys::wall_ms();
-        let ahead_ms = (cluster.nodes[1].api().person_messages(to, "office", 1)[0].id >> 22) + ID_EPOCH_MS - now;
-        assert!(ahead_ms <= 10, "its id is {ahead_ms} ms ahead, and conversations are ordered by that");
+        let ahead_ms = (cluster.nodes[1].api().person_messages(to, "system_bot", 1)[0].id >> 22) + ID_EPOCH_MS - now;
+        assert!(
+            ahead_ms <= 10,
+            "the message id is {ahead_ms} ms ahead of the clock, which would misorder conversations"
+        );
     }
 }

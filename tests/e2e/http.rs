@@ -1,4 +1,5 @@
-//! The envelopes of the management API, as existing back ends know them (http-api.md 2 and 20).
+//! Tests that the status codes, headers and bodies of the HTTP API are those that existing backends expect (http-api.md
+//! 2 and 20).
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;
@@ -10,7 +11,8 @@ const CORS_HEADERS: [(&str, &str); 4] = [
     ("Access-Control-Allow-Credentials", "true"),
     (
         "Access-Control-Allow-Headers",
-        "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, accept, origin, Cache-Control, \
+        "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, accept, origin, \
+         Cache-Control, \
          X-Requested-With, appid, noncestr, sign, timestamp",
     ),
     ("Access-Control-Allow-Methods", "POST, OPTIONS, GET, PUT, DELETE, PATCH"),
@@ -28,11 +30,11 @@ fn assert_json(response: &HttpResponse, status: u16, body: &Value) {
     assert_cors(response);
 }
 
-/// 400 with the envelope of every failure.
+/// Asserts that the response has status 400 and the standard error body.
 fn assert_bad_request(response: &HttpResponse) {
     let body = response.json();
     let message = body["msg"].as_str().unwrap_or_default();
-    assert!(!message.is_empty(), "a message that helps: {response:?}");
+    assert!(!message.is_empty(), "the error message must not be empty: {response:?}");
     assert_json(response, 400, &json!({"msg": message, "status": 400}));
 }
 
@@ -120,7 +122,7 @@ fn invalid_input_returns_400_with_message() {
         for body in ["", "{", "[]", "\"x\"", "{\"uid\":}"] {
             assert_bad_request(&api.request("POST", path, &[], body));
         }
-        // The content type of the request does not matter.
+        // The server ignores the request's content type.
         let response = api.request("POST", path, &[("Content-Type", "text/plain")], "{}");
         assert_bad_request(&response);
     }
@@ -155,28 +157,33 @@ fn manager_token_protects_all_routes_except_probes() {
     for path in ["/health", "/healthz", "/readyz"] {
         assert_eq!(api.get(path).status, 200, "{path}");
     }
-    assert_eq!(api.request("OPTIONS", "/user/token", &[], "").status, 204, "a preflight carries no token");
+    assert_eq!(api.request("OPTIONS", "/user/token", &[], "").status, 204, "a preflight request must not need a token");
 }
 
-/// Sends texts from one to another and returns the ids that were acknowledged.
+/// Sends `texts` from one user to another, and returns the message id and seq of each SENDACK.
 fn send_texts(server: &Server, from: &str, to: &str, texts: &[&str]) -> Vec<(i64, u64)> {
-    let mut client = Connection::connect(&server.tcp(), &Login::new(from)).expect("a login");
+    let mut client = Connection::connect(&server.tcp(), &Login::new(from)).expect("login failed");
     let mut send_one = |text: &&str| {
-        client.send(to, 1, &sys::new_msg_no(), text.as_bytes()).expect("sent");
+        client.send(to, 1, &sys::new_msg_no(), text.as_bytes()).expect("send failed");
         match client.recv(TIMEOUT) {
             Ok(Some(Event::SendAck(ack))) if ack.reason.0 == 1 => (ack.message_id, ack.message_seq),
-            other => panic!("no yes: {other:?}"),
+            other => panic!("expected a successful SENDACK, got {other:?}"),
         }
     };
     texts.iter().map(&mut send_one).collect()
 }
 
+/// Calls `/channel/messagesync` with the `extra` fields. Returns the seqs, the `more` flag and the whole response.
 fn sync_messages(api: &Api, extra: Value) -> (Vec<u64>, i64, Value) {
     let mut body = json!({"login_uid": "bob", "channel_id": "ann", "channel_type": 1});
-    body.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+    body.as_object_mut().expect("expected an object").extend(extra.as_object().expect("expected an object").clone());
     let page = api.post("/channel/messagesync", &body).json();
-    let list = page["messages"].as_array().expect("a list").iter().map(|m| m["message_seq"].as_u64().expect("a seq"));
-    (list.collect(), page["more"].as_i64().expect("0 or 1"), page.clone())
+    let list = page["messages"]
+        .as_array()
+        .expect("expected an array")
+        .iter()
+        .map(|m| m["message_seq"].as_u64().expect("missing message_seq"));
+    (list.collect(), page["more"].as_i64().expect("`more` must be an integer"), page.clone())
 }
 
 #[test]
@@ -191,7 +198,11 @@ fn messagesync_returns_same_ranges_as_upstream() {
             &api,
             json!({"start_message_seq": start, "end_message_seq": end, "limit": limit, "pull_mode": mode}),
         );
-        assert_eq!((&page["start_message_seq"], &page["end_message_seq"]), (&json!(start), &json!(end)), "the echo");
+        assert_eq!(
+            (&page["start_message_seq"], &page["end_message_seq"]),
+            (&json!(start), &json!(end)),
+            "the response must echo the range"
+        );
         (list, more)
     };
     assert_eq!(window(0, 0, 3, 0), (vec![8, 9, 10], 1));
@@ -199,18 +210,22 @@ fn messagesync_returns_same_ranges_as_upstream() {
     assert_eq!(window(0, 0, 100, 0), ((1..=10).collect(), 0));
     assert_eq!(window(4, 0, 3, 1), (vec![4, 5, 6], 1));
     assert_eq!(window(4, 7, 100, 1), (vec![4, 5, 6], 0));
-    assert_eq!(window(4, 7, 3, 1), (vec![4, 5, 6], 0), "the window ends at the bound: nothing more in it");
+    assert_eq!(window(4, 7, 3, 1), (vec![4, 5, 6], 0), "`more` must be 0 if the page ends exactly at the bound");
     assert_eq!(window(6, 0, 3, 0), (vec![4, 5, 6], 1));
     assert_eq!(window(6, 3, 100, 0), (vec![4, 5, 6], 0));
     assert_eq!(window(6, 8, 100, 0), (vec![], 0));
-    assert_eq!(window(4000, 0, 2, 0), (vec![9, 10], 1), "far above the newest: as from the newest");
+    assert_eq!(window(4000, 0, 2, 0), (vec![9, 10], 1), "a start above the newest seq must return the newest messages");
 
     let page = sync_messages(&api, json!({"limit": 1})).2;
     let message = &page["messages"][0];
     let (id, seq) = acks[9];
     assert_eq!((&message["message_id"], &message["message_idstr"]), (&json!(id), &json!(id.to_string())));
     assert_eq!((&message["message_seq"], &message["from_uid"]), (&json!(seq), &json!("ann")));
-    assert_eq!((&message["channel_id"], &message["channel_type"]), (&json!("bob"), &json!(1)), "the receiver's uid");
+    assert_eq!(
+        (&message["channel_id"], &message["channel_type"]),
+        (&json!("bob"), &json!(1)),
+        "channel_id must be the recipient's uid"
+    );
     assert_eq!(message["payload"], json!("eyJ0eXBlIjoxLCJjb250ZW50IjoiMTAifQ=="));
     assert_eq!(message["header"], json!({"no_persist": 0, "red_dot": 1, "sync_once": 0}));
     assert_eq!((&message["setting"], &message["expire"]), (&json!(0), &json!(0)));
@@ -225,11 +240,11 @@ fn conversation_sync_counts_unread_messages() {
     assert_eq!(sync(json!({"uid": "bob", "msg_count": 5})), json!([]));
     send_texts(&server, "ann", "bob", &["{}", "{}", "{}"]);
     send_texts(&server, "cid", "bob", &["{}"]);
-    assert_eq!(sync(json!({"uid": "bob"})), json!([]), "without a count of messages the list is empty");
+    assert_eq!(sync(json!({"uid": "bob"})), json!([]), "without msg_count, the list must be empty");
     let list = sync(json!({"uid": "bob", "msg_count": 2}));
     let rows: Vec<(&str, i64, i64)> = list
         .as_array()
-        .expect("a list")
+        .expect("expected an array")
         .iter()
         .map(|r| {
             (
@@ -239,16 +254,20 @@ fn conversation_sync_counts_unread_messages() {
             )
         })
         .collect();
-    assert_eq!(rows, [("cid", 1, 1), ("ann", 3, 3)], "the newest first");
+    assert_eq!(rows, [("cid", 1, 1), ("ann", 3, 3)], "conversations must be newest first");
     let recents: Vec<&Value> =
-        list[1]["recents"].as_array().expect("a list").iter().map(|m| &m["message_seq"]).collect();
-    assert_eq!(recents, [&json!(3), &json!(2)], "the newest first");
-    assert!(list[0]["version"].as_i64().is_some_and(|v| v > 1_700_000_000_000_000_000), "nanoseconds");
+        list[1]["recents"].as_array().expect("expected an array").iter().map(|m| &m["message_seq"]).collect();
+    assert_eq!(recents, [&json!(3), &json!(2)], "recent messages must be newest first");
+    assert!(
+        list[0]["version"].as_i64().is_some_and(|v| v > 1_700_000_000_000_000_000),
+        "the version must be in nanoseconds"
+    );
     assert_eq!((&list[1]["readed_to_msg_seq"], &list[1]["offset_msg_seq"]), (&json!(0), &json!(0)));
-    // The sender's own message is the newest: nothing is unread.
+    // The sender has no unread messages, because the newest message is their own.
     let sender_list = sync(json!({"uid": "ann", "msg_count": 1}));
     assert_eq!((&sender_list[0]["channel_id"], &sender_list[0]["unread"]), (&json!("bob"), &json!(0)));
     let changed = sync(json!({"uid": "bob", "msg_count": 5, "last_msg_seqs": "ann:1:2|cid:1:1"}));
-    let changed: Vec<&Value> = changed.as_array().expect("a list").iter().map(|r| &r["channel_id"]).collect();
-    assert_eq!(changed, [&json!("ann")], "only what the client lacks");
+    let changed: Vec<&Value> =
+        changed.as_array().expect("expected an array").iter().map(|r| &r["channel_id"]).collect();
+    assert_eq!(changed, [&json!("ann")], "only conversations with new messages must be returned");
 }

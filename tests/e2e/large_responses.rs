@@ -1,4 +1,4 @@
-//! Pictures inside messages, and many who sync at once: what answers take of the memory has a limit, and everybody gets theirs.
+//! Tests that memory use stays bounded, and that all requests succeed, when many clients sync large messages at once.
 
 use serde_json::{Value, json};
 use std::io::Write;
@@ -8,30 +8,30 @@ use wukong_tests::support::{Options, Server};
 
 const GROUPS: usize = 12;
 const MESSAGES: usize = 8;
-/// As the API takes it, and as it is stored.
+/// Size of a payload as base64, which is how the API receives it.
 const PAYLOAD_BASE64_BYTES: usize = 800_000;
 const MIB: usize = 1 << 20;
-/// Phones that come back at the same time.
+/// Number of clients that sync concurrently.
 const CLIENTS: usize = 8;
 
-/// The memory of the server in MiB: now, or the most that it ever had.
+/// Returns a field of the server's `/proc/PID/status` in MiB: `VmRSS:` for current memory use, `VmHWM:` for the peak.
 fn memory_mib(server: &Server, field: &str) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("a figure");
-    line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("a number") / 1024
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the server is not running");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("missing field in /proc/PID/status");
+    line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("expected a number") / 1024
 }
 
 fn group_id(i: usize) -> String {
     format!("pictures{i}")
 }
 
-/// The answer, which is not parsed: that would take longer than all else.
+/// Posts a request and returns the response unparsed, because parsing would dominate the test's run time.
 fn post_for_text(server: &Server, path: &str, extra: &Value) -> String {
     let mut body = json!({"uid": "me", "login_uid": "me", "msg_count": 10});
-    body.as_object_mut().expect("members").extend(extra.as_object().expect("members").clone());
-    let response = Api::new(&server.http()).post_for_bytes(path, &body).expect("an answer");
+    body.as_object_mut().expect("expected an object").extend(extra.as_object().expect("expected an object").clone());
+    let response = Api::new(&server.http()).post_for_bytes(path, &body).expect("request failed");
     assert!(response.len() <= 64 * MIB, "{path}: {} bytes", response.len());
-    String::from_utf8(response.into()).expect("UTF-8")
+    String::from_utf8(response.into()).expect("invalid UTF-8")
 }
 
 #[test]
@@ -54,34 +54,34 @@ fn concurrent_large_responses_share_memory_limit() {
     let newest = format!("\"last_msg_seq\":{MESSAGES},");
     let sync = || {
         let conversations = post_for_text(&server, "/conversation/sync", &json!({}));
-        assert_eq!(conversations.matches(&newest).count(), GROUPS, "the newest of each chat");
+        assert_eq!(conversations.matches(&newest).count(), GROUPS, "each conversation must include its newest message");
     };
     let by_channels = post_for_text(&server, "/conversation/syncByChannels", &json!({"channels": channels}));
-    assert_eq!(by_channels.matches(&newest).count(), GROUPS, "of those that are named, too");
+    assert_eq!(by_channels.matches(&newest).count(), GROUPS, "each requested channel must include its newest message");
     sync();
     let one_client_mib = memory_mib(&server, "VmHWM:") - before;
     std::thread::scope(|scope| (0..CLIENTS).for_each(|_| drop(scope.spawn(sync))));
     let all_clients_mib = memory_mib(&server, "VmHWM:") - before;
-    println!("{before} MiB before, {one_client_mib} more for one, {all_clients_mib} more for {CLIENTS}");
-    assert!(one_client_mib < 256, "{one_client_mib} MiB for one answer");
-    // The most for two processors, and what the allocator and the database keep beside it.
+    println!("{before} MiB at the start, +{one_client_mib} MiB for one client, +{all_clients_mib} MiB for {CLIENTS}");
+    assert!(one_client_mib < 256, "{one_client_mib} MiB used for one response");
+    // The limit scales with the number of CPUs (at least two). Allow 256 MiB more for the allocator and the database.
     let cpus = std::thread::available_parallelism().map_or(1, usize::from).max(2);
-    assert!(all_clients_mib < 256 * cpus + 256, "{all_clients_mib} MiB for {CLIENTS} answers");
+    assert!(all_clients_mib < 256 * cpus + 256, "{all_clients_mib} MiB used for {CLIENTS} responses");
 
-    // Those who ask for much and take nothing do not keep others waiting for the memory that they hold.
+    // Clients that request large responses and never read them must not block other clients by holding the memory.
     let body = json!({"uid": "me", "msg_count": 10}).to_string();
     let head = format!("POST /conversation/sync HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
     let stalled_clients = (0..4 * cpus).map(|_| {
-        let mut stream = TcpStream::connect(server.http()).expect("a connection");
-        stream.write_all(format!("{head}{body}").as_bytes()).expect("it reads");
+        let mut stream = TcpStream::connect(server.http()).expect("failed to connect");
+        stream.write_all(format!("{head}{body}").as_bytes()).expect("write failed");
         stream
     });
     let stalled_clients: Vec<TcpStream> = stalled_clients.collect();
-    // Until the first have their answers on the way.
+    // Wait until the server has started to send the first responses.
     stalled_clients.iter().take(4).for_each(|stream| assert!(stream.peek(&mut [0]).is_ok_and(|n| n > 0)));
     for _ in 0..3 {
         let conversations = Api::new(&server.http()).post("/conversation/sync", &json!({"uid": "new", "msg_count": 1}));
-        assert_eq!(conversations.expect("there is room"), json!([]));
+        assert_eq!(conversations.expect("a small request must not be blocked"), json!([]));
     }
     drop(stalled_clients);
 

@@ -1,9 +1,8 @@
 //! End-to-end tests that need only the server binary and the tools that build it.
 //!
-//! All tests share one process and run in parallel: each starts its own servers, on claimed ports and in its own
-//! temporary folder. Most of their time is waiting, so use more threads than CPUs (`--test-threads 6`). Tests that take
-//! more than 10 s are marked `#[ignore = "slow: …"]` and run with `--ignored`. Tests with other prerequisites are in
-//! `../external`.
+//! All tests share one process and run in parallel. Each test starts its own servers, with its own ports and temporary
+//! directory. The tests mostly wait, so use more threads than CPUs (`--test-threads 6`). Tests that take more than 10 s
+//! are marked `#[ignore = "slow: …"]` and run with `--ignored`. Tests with other prerequisites are in `../external`.
 
 mod backup;
 mod bench;

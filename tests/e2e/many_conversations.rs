@@ -1,12 +1,13 @@
-//! Somebody with more conversations than one answer holds: the newest ones come, and so do their commands.
+//! Tests a user who has more conversations than fit in one response. Syncing must return the newest conversations and
+//! their commands.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use wukong_tests::support::{Api, Options, Server, wait_until};
 
-/// Conversations of one answer.
+/// The server's limit on conversations in one response.
 const CONVERSATIONS_MAX: usize = 10_000;
-/// More than that, and than there are rows in a page.
+/// Exceeds both the response limit and the number of rows in one storage page.
 const CONVERSATIONS: usize = CONVERSATIONS_MAX + 600;
 const BATCH_SIZE: usize = 1_000;
 
@@ -17,11 +18,11 @@ fn peer_uid(i: usize) -> String {
 fn sync_conversations(api: &Api, extra: &Value) -> Vec<Value> {
     let mut body = json!({"uid": "big", "msg_count": 1});
     body.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
-    api.post("/conversation/sync", &body).json().as_array().expect("a list").clone()
+    api.post("/conversation/sync", &body).json().as_array().expect("expected an array").clone()
 }
 
 fn channel_ids(list: &[Value]) -> Vec<String> {
-    list.iter().map(|c| c["channel_id"].as_str().expect("an id").to_owned()).collect()
+    list.iter().map(|c| c["channel_id"].as_str().expect("missing id").to_owned()).collect()
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn sync_returns_newest_conversations_when_over_limit() {
         let response = api.post("/message/sendbatch", &batch);
         assert_eq!(response.json()["fail_uids"], json!([]), "{response:?}");
     }
-    // The group gets the newest message, and a command.
+    // Send the newest message and a command to the group.
     for sync_once in [0, 1] {
         let header = json!({"sync_once": sync_once});
         let message =
@@ -54,13 +55,17 @@ fn sync_returns_newest_conversations_when_over_limit() {
     let list = sync_conversations(&api, &json!({}));
     assert_eq!(list.len(), CONVERSATIONS_MAX);
     let synced_ids = channel_ids(&list);
-    assert_eq!(synced_ids[0], group_id, "the newest is the first");
-    // All but the first batch are certainly among them: messages of one batch may be stored in any order.
+    assert_eq!(synced_ids[0], group_id, "the newest conversation must come first");
+    // All batches except the first must be included. Messages within one batch may be stored in any order.
     let unique_ids: BTreeSet<&String> = synced_ids.iter().collect();
-    assert_eq!(unique_ids.len(), list.len(), "none comes twice");
-    assert_eq!(peers[BATCH_SIZE..].iter().find(|id| !unique_ids.contains(id)), None, "newer ones are missing");
+    assert_eq!(unique_ids.len(), list.len(), "a conversation was returned twice");
+    assert_eq!(
+        peers[BATCH_SIZE..].iter().find(|id| !unique_ids.contains(id)),
+        None,
+        "a recent conversation is missing"
+    );
 
-    // Pages reach the oldest, too.
+    // Pagination must also reach the oldest conversations.
     let page_size = 500;
     let last_page = CONVERSATIONS / page_size + 1;
     let tail = channel_ids(&sync_conversations(&api, &json!({"page": last_page, "page_size": page_size})));
@@ -69,10 +74,10 @@ fn sync_returns_newest_conversations_when_over_limit() {
     assert_eq!(sync_conversations(&api, &json!({"page": last_page + 1, "page_size": page_size})), Vec::<Value>::new());
 
     let channels = api.post("/conversation/channels", &json!({"uid": "big"})).json();
-    let listed = channels.as_array().expect("a list");
+    let listed = channels.as_array().expect("expected an array");
     assert_eq!(listed.len(), CONVERSATIONS_MAX);
     assert!(listed.iter().any(|c| c["channel_id"].as_str().is_some_and(|id| id.contains(&group_id))));
 
     let commands = api.post("/message/sync", &json!({"uid": "big"})).json();
-    assert_eq!(channel_ids(commands.as_array().expect("a list")), [format!("{group_id}____cmd")]);
+    assert_eq!(channel_ids(commands.as_array().expect("expected an array")), [format!("{group_id}____cmd")]);
 }

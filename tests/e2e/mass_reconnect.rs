@@ -1,5 +1,5 @@
-//! A busy server ends, and everybody comes back at once: nobody who reads is closed, and after a graceful stop nothing that was handed on
-//! is handed on again.
+//! Restarts a busy server while all clients reconnect at once. The server must not disconnect a client that keeps
+//! reading, and must not redeliver messages after a graceful shutdown.
 
 use serde_json::json;
 use std::collections::{HashMap, HashSet};
@@ -16,30 +16,32 @@ const GROUP: u8 = 2;
 const PERSON: u8 = 1;
 const READERS: usize = 6;
 const WRITERS: usize = 4;
-/// Messages of a writer, and how many of them may wait for their SENDACK.
 const MESSAGES_PER_WRITER: usize = 1_200;
+/// Maximum number of messages that a writer has sent without receiving their SENDACK.
 const IN_FLIGHT_MAX: usize = 64;
-/// Of a payload: what was said within the last second is more than may wait to be written to a client.
+/// Large enough that one second of traffic exceeds a client's output buffer.
 const PAYLOAD_BYTES: usize = 12 * 1024;
 
-/// A message as a reader got it: by channel and sender, seq, and id.
+/// A message that a reader received: the channel (`type/id`), the seq and the message id.
 type ReceivedMessage = (String, u64, i64);
 
-/// The server's phase: serving (0), stopping (1), serving again (2). A reader holds the read lock while it connects,
-/// so the phase that it saw identifies the process that it reached.
+/// The server's phase: serving (0), stopping (1) or serving again (2). A reader holds the read lock while it connects,
+/// so the phase identifies the server process that the reader reached.
 type Phase = RwLock<u32>;
 
+/// The observations of one reader.
 #[derive(Default)]
 struct ReaderLog {
-    /// Before the end and after it.
+    /// Ids of the messages received before the restart.
     before_restart: HashSet<i64>,
     after_restart: Vec<ReceivedMessage>,
-    /// Of those after it, how many came as repetitions, and how many of these the reader had.
+    /// Number of messages received after the restart that had the DUP flag.
     dup_flagged: usize,
+    /// Number of messages received after the restart that were also received before it.
     duplicates: usize,
-    /// Connections that the server closed while it served.
+    /// One error for each connection that the server closed while it was serving.
     close_errors: Vec<String>,
-    /// The last login or RECV after the restart; `None` until the reader has reconnected.
+    /// Time of the last login or RECV after the restart. `None` until the reader has reconnected.
     last_activity: Option<Instant>,
 }
 
@@ -47,7 +49,7 @@ fn uid(prefix: &str, n: usize) -> String {
     format!("{prefix}{n}")
 }
 
-/// Reads and acknowledges all that comes, and connects again at once whenever the connection is gone.
+/// Receives and acknowledges messages until `done` is set. Reconnects immediately whenever the connection closes.
 fn run_reader(addr: &str, uid: &str, phase: &Phase, done: &AtomicBool, log: &Mutex<ReaderLog>) {
     while !done.load(SeqCst) {
         let (connect_phase, connected) = {
@@ -61,7 +63,7 @@ fn run_reader(addr: &str, uid: &str, phase: &Phase, done: &AtomicBool, log: &Mut
         if connect_phase == 2 {
             log.lock().unwrap().last_activity = Some(Instant::now());
         }
-        // First RECVs of a channel come in its order, on every connection.
+        // On each connection, the messages of a channel must arrive in seq order.
         let mut last_seqs: HashMap<String, u64> = HashMap::new();
         while !done.load(SeqCst) {
             let recv = match client.recv(Duration::from_millis(100)) {
@@ -92,7 +94,8 @@ fn run_reader(addr: &str, uid: &str, phase: &Phase, done: &AtomicBool, log: &Mut
     }
 }
 
-/// Says things to the group and to every reader by turns, until the server is gone; returns how many were acknowledged.
+/// Sends messages alternately to the group and to one of the readers, until all are sent or the server stops. Counts
+/// successful SENDACKs in `acked`.
 fn run_writer(addr: &str, n: usize, phase: &Phase, acked: &AtomicU32) {
     let Ok(mut client) = Connection::connect(addr, &Login::new(&uid("writer", n))) else { return };
     let payload = vec![b'x'; PAYLOAD_BYTES];
@@ -113,11 +116,11 @@ fn run_writer(addr: &str, n: usize, phase: &Phase, acked: &AtomicU32) {
                     acked.fetch_add(1, SeqCst);
                     in_flight -= 1;
                 }
-                // A starved server refuses what it could not store in time. Another message takes its place.
+                // An overloaded server rejects messages that it could not store in time. Send another one instead.
                 Ok(Some(Event::SendAck(_))) if *phase.read().unwrap() == 0 => {
                     (in_flight, refused) = (in_flight - 1, refused + 1)
                 }
-                // Refused because the server stops, or gone.
+                // The server is shutting down or has exited.
                 Ok(Some(Event::SendAck(_)) | None) | Err(_) => return,
                 Ok(Some(_)) => {}
             }
@@ -125,9 +128,9 @@ fn run_writer(addr: &str, n: usize, phase: &Phase, acked: &AtomicU32) {
     }
 }
 
-/// `end` ends the server while everybody writes. Returns what the readers were told.
+/// Stops the server with `stop_server` while the writers are sending, and starts it again. Returns the readers' logs.
 fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
-    // A few writers do here what thousands of people do elsewhere.
+    // Disable the per-user rate limits, because a few writers generate the load of thousands of users.
     let mut server = Server::start(Options::default().arg("--messages-per-user=0").arg("--bytes-per-user=0"));
     let members: Vec<String> = (0..READERS).map(|n| uid("reader", n)).collect();
     let writers = (0..WRITERS).map(|n| uid("writer", n));
@@ -150,7 +153,7 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
             s.spawn(move || run_writer(addr, n, phase, acked));
         }
         let half = (WRITERS * MESSAGES_PER_WRITER / 2) as u32;
-        // However slow the machine: as long as it goes on.
+        // The timeout applies to each step rather than to the total, so a slow host does not fail the test.
         let mut progress = 0;
         while progress < half {
             let new_progress = || Some(acked.load(SeqCst)).filter(|n| *n > progress);
@@ -161,16 +164,16 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
         *phase.write().unwrap() = 2;
         server.launch();
 
-        // When nothing has come for a while, one thing more reaches everybody.
+        // Wait until the readers are idle. Then send one more message, which must reach all of them.
         let is_idle = |r: &Mutex<ReaderLog>| {
             r.lock().unwrap().last_activity.is_some_and(|at| at.elapsed() > Duration::from_secs(2))
         };
 
-        wait_for("silence", TIMEOUT, || logs.iter().all(is_idle).then_some(()));
-        let mut client = Connection::connect(&addr, &Login::new("writer0")).expect("it serves");
-        client.send("g", GROUP, "the last", b"the last").expect("sent");
+        wait_for("the readers to become idle", TIMEOUT, || logs.iter().all(is_idle).then_some(()));
+        let mut client = Connection::connect(&addr, &Login::new("writer0")).expect("login failed");
+        client.send("g", GROUP, "last", b"last").expect("send failed");
         let last_ack = loop {
-            match client.recv(TIMEOUT).expect("a connection").expect("an answer") {
+            match client.recv(TIMEOUT).expect("connection closed").expect("timed out waiting for a response") {
                 Event::SendAck(ack) => break (ack.reason.0, ack.message_id),
                 _ => continue,
             }
@@ -181,7 +184,7 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
         wait_for("the last message to arrive", TIMEOUT, || logs.iter().all(has_last_message).then_some(()));
         drop(stop_readers);
     });
-    // What was acknowledged is there for who was away.
+    // All acknowledged messages must be stored, so that offline users can sync them.
     let stored: usize = members
         .iter()
         .flat_map(|r| (0..WRITERS).map(move |n| (r, uid("writer", n))))
@@ -193,14 +196,14 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
     let logs: Vec<ReaderLog> = logs.into_iter().map(|t| t.into_inner().unwrap()).collect();
     let sum = |field: fn(&ReaderLog) -> usize| logs.iter().map(field).sum::<usize>();
     eprintln!(
-        "{} messages acknowledged; after the restart {} came again, {} of which their readers had; {} connections closed",
+        "{} messages acknowledged; after the restart: {} redelivered, {} duplicates; {} connections closed",
         acked.load(SeqCst),
         sum(|r| r.dup_flagged),
         sum(|r| r.duplicates),
         sum(|r| r.close_errors.len()),
     );
     for reader in &logs {
-        assert!(reader.close_errors.is_empty(), "who reads is not closed: {:?}", reader.close_errors);
+        assert!(reader.close_errors.is_empty(), "the server closed a reader's connection: {:?}", reader.close_errors);
     }
     logs
 }

@@ -1,4 +1,5 @@
-//! Data directories and backups that earlier versions wrote must open and serve (`tests/fixtures/README.md`).
+//! Tests that the server opens and serves data directories and backups written by earlier versions
+//! (`tests/fixtures/README.md`).
 
 use serde_json::{Value, json};
 use std::fs;
@@ -11,7 +12,7 @@ use wukong_tests::support::hooks::{text, with_fields};
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
-/// The folders of `tests/fixtures`.
+/// Names of the subdirectories of `tests/fixtures`, one per version.
 const VERSIONS: [&str; 1] = ["65439d4"];
 
 #[test]
@@ -54,7 +55,7 @@ fn old_backup_restores_and_serves() {
         let mut server = Server::new(fixture.options());
         repository.run_ok("verify", None);
         repository.run_ok("restore", Some(&server.data_dir()));
-        assert_contains(&repository.run_ok("verify", Some(&server.data_dir())), "is equal to it");
+        assert_contains(&repository.run_ok("verify", Some(&server.data_dir())), "matches it");
         server.launch();
         fixture.check(&server);
         check_data(&mut server);
@@ -88,7 +89,7 @@ impl Fixture {
         backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook)
     }
 
-    /// Makes the archive's folder `name` the data directory of a stopped server, and runs `check-data` on it.
+    /// Moves the archive's directory `name` to the data directory of a stopped server, and runs `check-data` on it.
     fn install(&self, name: &str, server: &mut Server) {
         fs::rename(self.dir.path().join(name), server.data_dir()).unwrap();
         check_data(server);
@@ -161,7 +162,7 @@ fn read_json(file: &Path) -> Value {
 
 #[track_caller]
 fn non_empty(list: &Value) -> &[Value] {
-    list.as_array().filter(|items| !items.is_empty()).expect("a non-empty list in expected.json")
+    list.as_array().filter(|items| !items.is_empty()).expect("expected a non-empty list in expected.json")
 }
 
 /// Removes the object fields that `expected` lacks, at any depth, so that later versions may add fields to responses.

@@ -1,4 +1,5 @@
-//! A process that may open few files: each port has its part of them, and the database always finds one.
+//! Tests a server with a low open file limit. Each port gets a share of the file descriptors, and the database must
+//! never run out of them.
 
 use serde_json::json;
 use std::net::TcpStream;
@@ -11,18 +12,19 @@ use wukong_tests::support::{Options, Server, TIMEOUT, TempDir};
 
 const SUCCESS: u8 = 1;
 
-/// A server that may open `files` files and cannot raise that itself.
+/// Returns options for a server with a hard limit of `limit` open files.
 fn options_with_file_limit(limit: u64) -> Options {
     let shell = ["sh", "-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")].map(Into::into);
-    // Without connections that never log in: those have limits of their own.
+    // Use one shard, because each shard needs its own file descriptors. Connections that never log in have separate
+    // limits and are not tested here.
     Options { wrapper: shell.into(), ..Options::default() }.arg("--shards").arg("1")
 }
 
-/// Whether the message was acknowledged.
+/// Sends a message and returns whether the server accepted it.
 fn send(client: &mut Connection, msg_no: &str) -> bool {
-    client.send("bob", 1, msg_no, &[b'x'; 4_000]).expect("sent");
+    client.send("bob", 1, msg_no, &[b'x'; 4_000]).expect("send failed");
     loop {
-        match client.recv(TIMEOUT).expect("a connection").expect("an answer") {
+        match client.recv(TIMEOUT).expect("connection closed").expect("timed out waiting for a response") {
             Event::SendAck(ack) => return ack.reason.0 == SUCCESS,
             _ => continue,
         }
@@ -34,10 +36,10 @@ fn connection_flood_leaves_file_descriptors_for_database() {
     let _sockets = lock_many_sockets();
 
     let mut server = Server::start(options_with_file_limit(256));
-    let mut ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
+    let mut ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
     assert!(send(&mut ann, "first"));
 
-    // More of each kind than there are files.
+    // Open more client connections, and more HTTP connections, than the limit allows.
     let mut clients: Vec<Connection> = Vec::new();
     let mut rejected = 0;
     for n in 0..400 {
@@ -46,8 +48,8 @@ fn connection_flood_leaves_file_descriptors_for_database() {
             Err(_) => rejected += 1,
         }
     }
-    assert!(clients.len() >= 64 && rejected > 0, "{} logged in, {rejected} did not", clients.len());
-    let connect = |addr: String| TcpStream::connect(addr).expect("the kernel takes it");
+    assert!(clients.len() >= 64 && rejected > 0, "{} logins succeeded, {rejected} failed", clients.len());
+    let connect = |addr: String| TcpStream::connect(addr).expect("failed to connect");
     let http_conns: Vec<TcpStream> = (0..400).map(|_| connect(server.http())).collect();
 
     let mut acknowledged = 1;
@@ -55,7 +57,7 @@ fn connection_flood_leaves_file_descriptors_for_database() {
         acknowledged += usize::from(send(&mut ann, &format!("message {n}")));
         assert!(server.open_files() <= 256 - 16, "{} files are open", server.open_files());
     }
-    assert_eq!(acknowledged, 201, "who is there is served");
+    assert_eq!(acknowledged, 201, "the existing connection must still be served");
 
     drop(http_conns);
     assert_eq!(server.api().get("/health").status, 200);
@@ -66,7 +68,7 @@ fn connection_flood_leaves_file_descriptors_for_database() {
     assert!(!log.to_lowercase().contains("too many open files"), "{}", server.log_tail());
     drop(clients);
 
-    // A start after a crash opens every table that there is.
+    // Recovery after a crash opens every SST file.
     for _ in 0..3 {
         server.restart();
         assert_eq!(server.api().person_messages("ann", "bob", 1).len(), acknowledged);
@@ -77,12 +79,12 @@ fn connection_flood_leaves_file_descriptors_for_database() {
 #[test]
 fn too_low_open_file_limit_fails_startup() {
     let dir = TempDir::new();
-    // One that starts all the same is not waited for.
+    // `timeout` keeps the test from hanging if the server starts anyway.
     let script = "ulimit -n 100 && exec timeout 60 \"$0\" run --data-dir \"$1\"";
     let mut command = Command::new("sh");
     let output = command.args(["-c", script]).arg(server_binary()).arg(dir.path().join("data")).output();
-    let output = output.expect("a shell");
+    let output = output.expect("failed to run sh");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(stderr.contains("may open 100 files") && stderr.contains("ulimit -n"), "{stderr}");
+    assert!(stderr.contains("the open file limit is 100,") && stderr.contains("ulimit -n"), "{stderr}");
 }

@@ -1,20 +1,21 @@
-//! The OpenAPI description against the real server: each example is served, each answer has the members that are named, and whoever leaves out
-//! what is needed is told so.
+//! Checks a real server against its OpenAPI spec. Each example must succeed, each response must match its schema, and
+//! omitting a required field must return an error that names the field.
 
 use serde_json::{Value, json};
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
 use wukong_tests::support::{Api, HttpResponse, Options, Server};
 
-/// Path, method and description of each route.
+/// Returns the path, method and operation object of each route.
 fn routes(spec: &Value) -> Vec<(&str, &str, &Value)> {
-    let paths = spec["paths"].as_object().expect("paths");
-    let methods =
-        paths.iter().flat_map(|(path, methods)| methods.as_object().expect("methods").iter().map(move |m| (path, m)));
+    let paths = spec["paths"].as_object().expect("expected an object of paths");
+    let methods = paths.iter().flat_map(|(path, methods)| {
+        methods.as_object().expect("expected an object of methods").iter().map(move |m| (path, m))
+    });
     methods.map(|(path, (method, operation))| (path.as_str(), method.as_str(), operation)).collect()
 }
 
-/// The example of a GET, without the parameter `omitted`.
+/// Builds the example URL of a GET route, leaving out the parameter `omitted`.
 fn example_url(path: &str, parameters: &[Value], omitted: &str) -> String {
     let included = parameters.iter().filter(|p| p["example"] != Value::Null && p["name"] != omitted);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -26,7 +27,7 @@ fn string_list(list: &Value) -> Vec<&str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// The answer has the shape of the schema: its kind, its members, and those of its elements.
+/// Asserts recursively that `value` has the type and the required fields that `schema` specifies.
 fn assert_matches_schema(location: &str, schema: &Value, value: &Value) {
     let kind = match value {
         Value::Object(_) => "object",
@@ -38,11 +39,11 @@ fn assert_matches_schema(location: &str, schema: &Value, value: &Value) {
     };
     assert!(
         schema["type"].as_str().is_none_or(|expected| expected == kind),
-        "{location}: {value} is no {}",
+        "{location}: {value} does not have type {}",
         schema["type"]
     );
     for name in string_list(&schema["required"]) {
-        assert!(value.get(name).is_some(), "{location}: {name} is not in {value}");
+        assert!(value.get(name).is_some(), "{location}: required field {name} is missing from {value}");
     }
     for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
         if let Some(value) = value.get(name) {
@@ -62,11 +63,12 @@ fn assert_rejects_missing_field(response: &HttpResponse, name: &str, path: &str)
     );
 }
 
+/// Checks the effect of omitting each query parameter, then returns the response to the complete example.
 fn get_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     let empty = Vec::new();
     let parameters = operation["parameters"].as_array().unwrap_or(&empty);
     for parameter in parameters.iter().filter(|p| p["in"] == "query") {
-        let name = parameter["name"].as_str().expect("a name");
+        let name = parameter["name"].as_str().expect("missing parameter name");
         let without = api.get(&example_url(path, parameters, name));
         if parameter["required"] == true {
             assert_rejects_missing_field(&without, name, path);
@@ -77,6 +79,7 @@ fn get_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     api.get(&example_url(path, parameters, ""))
 }
 
+/// Checks the effect of omitting each field, then returns the response to the complete example.
 fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     let body = &operation["requestBody"]["content"]["application/json"];
     let required = string_list(&body["schema"]["required"]);
@@ -85,12 +88,12 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     }
     for name in body["example"].as_object().into_iter().flat_map(|example| example.keys()) {
         let mut partial = body["example"].clone();
-        partial.as_object_mut().expect("an object").remove(name);
+        partial.as_object_mut().expect("expected an object").remove(name);
         let without = api.post(&path.replace("{plugin}", "x"), &partial);
         if required.contains(&name.as_str()) {
             assert_rejects_missing_field(&without, name, path);
         } else if operation["responses"].get("200").is_some() {
-            // "Needed without" or "with" another member.
+            // The description of a conditionally required field says "Needed with" or "Needed without" another field.
             let description = body["schema"]["properties"][name]["description"].as_str().unwrap_or("");
             let expected_status = if description.contains("Needed with") { 400 } else { 200 };
             assert_eq!(without.status, expected_status, "{path} without {name}: {without:?}");
@@ -104,8 +107,8 @@ fn server_matches_openapi_spec() {
     let server = Server::start(Options::default().arg("--search"));
     let api = server.api();
     let spec = api.get("/openapi.json").json();
-    let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
-    // What the examples are about.
+    let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
+    // Create the group and the message that the examples refer to.
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
     assert_eq!(api.post("/channel", &group).status, 200);
     let message = json!({"channel_id": "group1", "channel_type": 2, "from_uid": "ann", "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
@@ -117,7 +120,7 @@ fn server_matches_openapi_spec() {
         let Some(ok_response) = operation["responses"].get("200") else { continue };
         assert_eq!(response.status, 200, "{method} {path}: {response:?}");
         let (content_type, content) =
-            ok_response["content"].as_object().and_then(|types| types.iter().next()).expect("a kind");
+            ok_response["content"].as_object().and_then(|types| types.iter().next()).expect("missing content type");
         assert!(
             response.header("content-type").is_some_and(|actual| actual.starts_with(content_type.as_str())),
             "{path}: {response:?}"
@@ -146,11 +149,11 @@ fn pagination_returns_complete_lists() {
             items.extend(
                 page["items"]
                     .as_array()
-                    .expect("items")
+                    .expect("expected an array of items")
                     .iter()
-                    .map(|item| item[name].as_str().expect("a text").to_owned()),
+                    .map(|item| item[name].as_str().expect("expected a string").to_owned()),
             );
-            next = page["next"].as_str().expect("a text").to_owned();
+            next = page["next"].as_str().expect("expected a string").to_owned();
             if next.is_empty() {
                 return items;
             }
@@ -165,11 +168,11 @@ fn pagination_returns_complete_lists() {
         (&json!(1), &json!(1), &json!(25)),
         "{info}"
     );
-    let missing = api.get("/channel/info?channel_id=nobody&channel_type=2").json();
+    let missing = api.get("/channel/info?channel_id=unknown&channel_type=2").json();
     assert_eq!((&missing["exists"], &missing["subscriber_count"]), (&json!(0), &json!(0)), "{missing}");
 }
 
-/// Values of this schema that no key or counter can hold.
+/// Returns boundary and oversized values of the schema's type, which may overflow a storage key or a counter.
 fn extreme_values(schema: &Value) -> Vec<Value> {
     match schema["type"].as_str() {
         Some("string") => vec![json!("x".repeat(70_000)), json!(format!("ann@{}", "x".repeat(70_000)))],
@@ -187,7 +190,7 @@ fn extreme_field_values_do_not_crash_server() {
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
     let message = json!({"channel_id": "group1", "channel_type": 2, "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
     for (path, _, operation) in routes(&spec).into_iter().filter(|(_, method, _)| *method == "post") {
-        // The route before may have disbanded it.
+        // Recreate the group, because the previous route may have disbanded it.
         assert_eq!(
             [api.post("/channel", &group).status, api.post("/message/send", &message).status],
             [200; 2],
@@ -200,7 +203,7 @@ fn extreme_field_values_do_not_crash_server() {
                 let mut request = body["example"].clone();
                 request["channel_type"] = json!(channel_type);
                 request[name] = value.clone();
-                // Any answer will do; without one this panics.
+                // Any status is acceptable. `post` panics if there is no response.
                 let _ = api.post(&path.replace("{plugin}", "x"), &request);
                 checked += 1;
             }

@@ -1,5 +1,5 @@
-//! What other machines get: the archive of `make dist`, the first program of the container image, the script of `make cluster`, and the
-//! settings of the examples for three nodes. The image itself is built by hand, and neither Docker nor systemd runs here.
+//! Tests the distributed files: the `make dist` archive, the container entry point, the `make cluster` script, and the
+//! settings of the three-node examples. Neither Docker nor systemd runs here, and the image is built manually.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -14,14 +14,14 @@ use wukong_tests::{server_binary, workspace_root};
 const MANAGER_TOKEN: &str = "the token of this test";
 
 fn run_ok(command: &mut Command) -> String {
-    let out = command.output().expect("it starts");
+    let out = command.output().expect("failed to run the command");
     assert!(out.status.success(), "{command:?}: {}", process::combined_output(&out));
     process::combined_output(&out)
 }
 
 fn write_script(path: &Path, text: &str) {
-    // Written by a child process: while this one has the file open, a process that another test starts inherits the
-    // descriptor for a moment, and executing the file would fail with ETXTBSY.
+    // A child process writes the file. If this process had it open, a process started by another test could briefly
+    // inherit the descriptor, and executing the file would fail with ETXTBSY.
     run_ok(Command::new("sh").args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(path).arg(text));
 }
 
@@ -41,8 +41,9 @@ fn archive_contains_all_installation_files() {
     let server = unpacked.join("wukongim");
     assert!(run_ok(Command::new(&server).arg("--version")).starts_with("wukongim "));
     run_ok(Command::new(&server).args(["config", "--check", "docs/wukongim.yaml"]).current_dir(&unpacked));
-    // The archive contains the installation guide and the files that it refers to.
-    let guide = fs::read_to_string(unpacked.join("docs/operations/operating.md")).expect("the installation guide");
+    // The archive must contain the installation guide and the files that the guide refers to.
+    let guide = fs::read_to_string(unpacked.join("docs/operations/operating.md"))
+        .expect("failed to read the installation guide");
     let links = guide.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
     for link in links.filter(|link| !link.contains(':')) {
         assert!(unpacked.join("docs/operations").join(link).exists(), "{link}");
@@ -54,13 +55,14 @@ fn archive_contains_all_installation_files() {
     }
 }
 
-/// The image's defaults give way to a file and to variables, as the server's own do.
+/// Like the server's own defaults, the image's defaults yield to the configuration file and to environment variables.
 #[test]
 fn image_defaults_apply_only_to_unset_options() {
     let dir = TempDir::new();
     let bin = dir.path().join("bin");
-    fs::create_dir(&bin).expect("a folder");
-    // Not root, so that nobody's files change hands; and in place of a server that runs, what it was given.
+    fs::create_dir(&bin).expect("failed to create the directory");
+    // Stub `id` to report a non-root user, so that the script changes no file owners. Stub `wukongim run` to print its
+    // arguments and environment.
     write_script(&bin.join("id"), "#!/bin/sh\necho 5100\n");
     let echo_args = "echo \"$*, root $WK_ROOTDIR, api $WK_HTTPADDR\"";
     let server = server_binary();
@@ -68,7 +70,7 @@ fn image_defaults_apply_only_to_unset_options() {
         &bin.join("wukongim"),
         &format!("#!/bin/sh\n[ \"$1\" = run ] || exec '{}' \"$@\"\n{echo_args}\n", server.display()),
     );
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("a PATH"));
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("PATH is not set"));
     let file = dir.path().join("wk.yaml");
     let options = [format!("--config={}", file.display()), "--ignoreMissingConfig=true".to_owned()];
     let start = |http_addr: &str| {
@@ -85,13 +87,15 @@ fn image_defaults_apply_only_to_unset_options() {
 
     assert_eq!(start(""), format!("{line}, root {volume}, api 0.0.0.0:5001\n"));
     assert_eq!(start("10.0.0.1:7"), format!("{line}, root {volume}, api 10.0.0.1:7\n"));
-    fs::write(&file, "httpAddr: 127.0.0.1:7\nrootDir: ./elsewhere\n").expect("written");
+    fs::write(&file, "httpAddr: 127.0.0.1:7\nrootDir: ./elsewhere\n").expect("failed to write the file");
     assert_eq!(start(""), format!("{line}, root , api \n"));
-    fs::write(&file, "managerToken: secret\n").expect("written");
+    fs::write(&file, "managerToken: secret\n").expect("failed to write the file");
     assert_eq!(start(""), format!("{line}, root {volume}, api 0.0.0.0:5001\n"));
 }
 
-/// Is told to stop when it is dropped, and waited for. Not by SIGINT, which a shell cannot trap if the tests run in the background.
+/// Sends SIGTERM to a script on drop and waits for it to exit.
+///
+/// SIGINT would not work, because a shell cannot trap it when the tests run in the background.
 struct ScriptGuard(Child);
 
 impl Drop for ScriptGuard {
@@ -105,14 +109,18 @@ impl Drop for ScriptGuard {
 fn make_cluster_starts_and_stops_three_working_nodes() {
     let dir = TempDir::new();
     let output_file = dir.path().join("printed");
-    // Below the ports that other tests claim.
+    // Use ports below the range that other tests claim.
     let offset = 7_000 + 4 * (std::process::id() % 400);
     let mut script = Command::new(workspace_root().join("scripts/cluster.sh"));
     script.arg(server_binary()).env("CLUSTER_DIR", dir.path()).env("PORT_OFFSET", offset.to_string());
-    let mut script =
-        ScriptGuard(script.stdout(fs::File::create(&output_file).expect("a file")).spawn().expect("it starts"));
+    let mut script = ScriptGuard(
+        script
+            .stdout(fs::File::create(&output_file).expect("failed to create the file"))
+            .spawn()
+            .expect("failed to spawn the process"),
+    );
     let table = wait_for("the table of nodes", Duration::from_secs(120), || {
-        assert!(script.0.try_wait().expect("our child").is_none(), "the script has ended");
+        assert!(script.0.try_wait().expect("failed to poll the process").is_none(), "the script exited early");
         fs::read_to_string(&output_file).ok().filter(|text| text.contains("Ctrl-C"))
     });
     let rows = table.lines().filter(|line| line.starts_with("100"));
@@ -126,11 +134,12 @@ fn make_cluster_starts_and_stops_three_working_nodes() {
     }
     drop(script);
     for row in &rows {
-        assert!(!Path::new("/proc").join(row[1]).exists(), "node {} still runs", row[0]);
+        assert!(!Path::new("/proc").join(row[1]).exists(), "node {} is still running", row[0]);
     }
 }
 
-/// Starts three nodes with the variables that a file has for each, and sends a message through them. Hosts become ports of loopback.
+/// Starts three nodes with the environment from `variables`, and sends a message through each node. Each of `hosts` is
+/// replaced by a loopback address and port.
 fn start_and_check_cluster(hosts: [&str; 3], variables: impl Fn(usize) -> Vec<(String, String)>) -> Cluster {
     let mut cluster = Cluster::new(3, |_, _| Options::default());
     let addrs = [0, 1, 2].map(|index| cluster.peer_addr(index));
@@ -153,36 +162,42 @@ fn start_and_check_cluster(hosts: [&str; 3], variables: impl Fn(usize) -> Vec<(S
 
 #[test]
 fn compose_file_variables_form_cluster() {
-    let file = fs::read_to_string(workspace_root().join("packaging/compose-cluster.yaml")).expect("the file");
+    let file =
+        fs::read_to_string(workspace_root().join("packaging/compose-cluster.yaml")).expect("failed to read the file");
     let substitutions =
         [("${CLUSTER_SECRET", SECRET), ("${MANAGER_TOKEN", MANAGER_TOKEN), ("${EXTERNAL_IP", "192.0.2.1")];
     let parse_variable = |line: &str| {
         let (name, value) = line.trim().split_once(": ").filter(|(name, _)| name.starts_with("WK_"))?;
         let substitute = |value: String, (placeholder, text): &(&str, &str)| match value.split_once(placeholder) {
-            Some((before, rest)) => format!("{before}{text}{}", rest.split_once('}').expect("its end").1),
+            Some((before, rest)) => {
+                format!("{before}{text}{}", rest.split_once('}').expect("unterminated placeholder").1)
+            }
             None => value,
         };
         Some((name.to_owned(), substitutions.iter().fold(value.trim_matches('"').to_owned(), substitute)))
     };
-    // What all share, and then each service.
+    // The first part has the shared variables. Each following part is one service.
     let parts: Vec<&str> = file.split("\n  node").collect();
     let node_variables =
         |index: usize| parts[0].lines().chain(parts[1 + index].lines()).filter_map(parse_variable).collect();
     let cluster = start_and_check_cluster(["node1", "node2", "node3"], node_variables);
 
-    // Clients are sent to a port that is published.
+    // `/route` must return a port that the compose file publishes.
     let route = cluster.nodes[0].api().request("GET", "/route?uid=ann", &[("token", MANAGER_TOKEN)], "").json();
-    let port =
-        route["tcp_addr"].as_str().and_then(|addr| addr.strip_prefix("192.0.2.1:")).expect("the machine's address");
+    let port = route["tcp_addr"]
+        .as_str()
+        .and_then(|addr| addr.strip_prefix("192.0.2.1:"))
+        .expect("tcp_addr must have the external IP");
     assert!(file.contains(&format!("\"{port}:5100\"")), "{route}");
 }
 
 #[test]
 fn systemd_example_variables_form_cluster() {
-    let file = fs::read_to_string(workspace_root().join("packaging/wukongim-cluster.conf")).expect("the file");
+    let file =
+        fs::read_to_string(workspace_root().join("packaging/wukongim-cluster.conf")).expect("failed to read the file");
     let lines = file.lines().filter_map(|line| line.strip_prefix("Environment=")?.trim_matches('"').split_once('='));
     start_and_check_cluster(["10.0.0.1", "10.0.0.2", "10.0.0.3"], |index| {
-        // The file says that these two differ from machine to machine.
+        // The file's comments tell the operator to set these two variables per host.
         let adapt_to_node = |(name, value): (&str, &str)| match name {
             "WK_CLUSTER_NODEID" => (name.to_owned(), (1001 + index).to_string()),
             "WK_CLUSTER_ADDR" => (name.to_owned(), value.replace(".1:", &format!(".{}:", 1 + index))),

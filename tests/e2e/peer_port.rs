@@ -1,15 +1,15 @@
-//! The port between nodes: whoever reaches it may connect, and takes nothing from the nodes that are linked there.
+//! Tests that unauthenticated connections to the peer port time out and do not disturb the links between nodes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use wukong_tests::support::{Cluster, Options, Server, TIMEOUT, wait_for};
 
-/// Two nodes, each the other's peer.
+/// A cluster of two nodes.
 struct NodePair {
     node1: Server,
     node2: Server,
-    /// Where node 1 dials: strangers come there.
+    /// Peer address of node 2. Node 1 dials it, and the unauthenticated connections go there too.
     peer_addr: String,
     _ports: Cluster,
 }
@@ -33,33 +33,35 @@ impl NodePair {
     }
 }
 
-/// What every HTTP/2 client says first, with empty settings.
+/// The HTTP/2 client connection preface, followed by an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
+/// Encodes an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// A request for the one method there is, whose first message is announced with a length.
+/// Encodes a gRPC request for the `Link` method. Its first message declares `length` bytes but has no body.
 fn request_with_length(length: u32) -> Vec<u8> {
     let literal_header = |name: u8, value: &str| [&[name, value.len() as u8], value.as_bytes()].concat();
-    // POST, http, then :path and :authority as literals.
+    // HPACK: `:method` POST and `:scheme` http from the static table, then `:path` and `:authority` as literals.
     let headers =
         [vec![0x83, 0x86], literal_header(0x04, "/wukong.peer.Peer/Link"), literal_header(0x01, "node")].concat();
     let message = [&[0][..], &length.to_be_bytes()].concat();
     [PREFACE, &frame(1, 4, 1, &headers), &frame(0, 0, 1, &message)].concat()
 }
 
-/// What a stranger does.
+/// The behavior of an unauthenticated connection.
 #[derive(Clone, Copy)]
 enum Behavior {
+    /// Sends nothing.
     Silent,
-    /// The preface, a byte at a time.
+    /// Sends the preface one byte at a time.
     SlowPreface,
-    /// Answers to pings that nobody sent, on and on.
+    /// Sends an endless stream of unsolicited PING acks.
     PingFlood,
-    /// Announces a message of 16 MB and sends none of it.
+    /// Declares a message of 16 MiB and sends none of it.
     HugeLength,
 }
 
@@ -71,12 +73,12 @@ struct UnauthenticatedConn {
 
 impl UnauthenticatedConn {
     fn connect(addr: &str, behavior: Behavior) -> UnauthenticatedConn {
-        let stream = TcpStream::connect(addr).expect("the kernel takes it");
-        stream.set_nonblocking(true).expect("a socket");
+        let stream = TcpStream::connect(addr).expect("failed to connect");
+        stream.set_nonblocking(true).expect("failed to set nonblocking mode");
         UnauthenticatedConn { stream, behavior, steps: 0 }
     }
 
-    /// Goes on. False: the node has closed the connection.
+    /// Sends the next bytes and discards any input. Returns `false` if the node has closed the connection.
     fn step(&mut self) -> bool {
         let first = self.steps == 0;
         self.steps += 1;
@@ -110,7 +112,8 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
     let behaviors = [Behavior::Silent, Behavior::SlowPreface, Behavior::PingFlood, Behavior::HugeLength];
     let mut conns: Vec<UnauthenticatedConn> = Vec::new();
     let (mut closed, mut files_max) = (0, 0);
-    // Whoever is sent away comes again, 50 times a second, for as long as the test wants.
+    // Steps all connections 50 times per second, and replaces those that the node has closed, until `is_done` returns
+    // true.
     let mut flood_until = |pair: &NodePair, is_done: &mut dyn FnMut(&NodePair, usize) -> bool| {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -124,7 +127,7 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
             if is_done(pair, closed) {
                 return;
             }
-            assert!(Instant::now() < deadline, "it takes too long, and {closed} strangers were closed");
+            assert!(Instant::now() < deadline, "timed out after {closed} unauthenticated connections were closed");
             std::thread::sleep(Duration::from_millis(20));
         }
     };
@@ -133,23 +136,26 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
         assert_eq!(
             (server.metric("peer_links_up_total"), server.metric("peer_links_down_total")),
             (1, 0),
-            "the link stays"
+            "the link must stay up"
         );
     }
     assert!(pair.node2.metric("peer_unauthenticated_closed_total") > 0);
 
-    // A node that comes back finds its way through the crowd.
+    // A restarted node must be able to link again during the flood.
     pair.node1.restart();
     flood_until(&pair, &mut |pair, _| pair.node2.metric("peer_links_up_total") == 2);
     pair.wait_until_linked();
-    assert!(files_max < files_before + 128 + 16, "{files_max} files were open, {files_before} without strangers");
+    assert!(
+        files_max < files_before + 128 + 16,
+        "{files_max} files were open during the flood, {files_before} before it"
+    );
 
-    // They all come from one address, which is named once a minute.
+    // All connections come from one address, which must be logged at most once per minute.
     let log = pair.node2.log();
-    // The founding and the link with node 1 have their own troubles to tell.
+    // Ignore the errors of the bootstrap and of the link to node 1.
     let after_bootstrap = log.lines().skip_while(|line| !line.contains("the database is open"));
     let relevant = after_bootstrap.filter(|line| !line.contains("peers::link_manager"));
-    let lines = relevant.filter(|line| line.contains("peers' port") || line.contains("h2")).count() as u64;
+    let lines = relevant.filter(|line| line.contains("to the peer port") || line.contains("h2")).count() as u64;
     assert!((1..=1 + started.elapsed().as_secs() / 60).contains(&lines), "{lines} lines: {}", pair.node2.log_tail());
     assert_eq!(pair.node2.sigterm().code(), Some(0), "{}", pair.node2.log_tail());
 }
@@ -159,11 +165,11 @@ fn unauthenticated_conn_is_closed_despite_answering_pings() {
     let pair = NodePair::start(&Options::default().shorten_timeout("peer-auth", 1_500));
     let started = Instant::now();
     let mut conn = UnauthenticatedConn::connect(&pair.peer_addr, Behavior::Silent);
-    conn.stream.write_all(PREFACE).expect("it listens");
-    // Pings are answered, and its own are acknowledged: this is a connection in good health.
+    conn.stream.write_all(PREFACE).expect("write failed");
+    // Acknowledge every PING, so that the connection looks healthy to HTTP/2 keepalive.
     let mut received = Vec::new();
     let lifetime = loop {
-        assert!(started.elapsed() < TIMEOUT, "it is served for ever");
+        assert!(started.elapsed() < TIMEOUT, "the node never closed the connection");
         let mut buffer = [0; 4096];
         match conn.stream.read(&mut buffer) {
             Ok(0) => break started.elapsed(),
@@ -183,6 +189,6 @@ fn unauthenticated_conn_is_closed_despite_answering_pings() {
         }
         std::thread::sleep(Duration::from_millis(20));
     };
-    assert!(lifetime >= Duration::from_millis(1_500), "a node would have had {lifetime:?} to greet");
+    assert!(lifetime >= Duration::from_millis(1_500), "closed after {lifetime:?}, before the handshake timeout");
     assert_eq!(pair.node2.metric("peer_links_down_total"), 0);
 }

@@ -1,4 +1,4 @@
-//! A server without plugins. The tests with plugins need Python, and are in `external/plugins`.
+//! Tests a server without plugins. The tests with plugins need Python and are in `external/plugins`.
 
 use wukong_tests::support::Options;
 use wukong_tests::support::plugins::World;

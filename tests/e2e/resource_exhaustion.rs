@@ -1,5 +1,5 @@
-//! The disk fills up, or the files run out, while the server runs: what is there is served, what is new is refused or waits, nothing
-//! that was acknowledged is lost, and the server recovers by itself.
+//! Tests a running server that runs out of disk space or file descriptors. It must keep serving existing data and
+//! connections, reject or delay new work, lose no acknowledged messages, and recover without a restart.
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs::{self};
@@ -16,56 +16,59 @@ fn server_recovers_from_simulated_full_disk() {
     let free_space_file = dir.path().join("free");
     let options = Options::default().arg("--test-free-space-file").arg(&free_space_file);
     let mut server = Server::start(options);
-    let fill = || fs::write(&free_space_file, "1000").expect("written");
-    assert_recovers_from_full_disk(&mut server, &fill, &|| fs::remove_file(&free_space_file).expect("removed"));
+    let fill = || fs::write(&free_space_file, "1000").expect("failed to write the file");
+    assert_recovers_from_full_disk(&mut server, &fill, &|| {
+        fs::remove_file(&free_space_file).expect("failed to remove the file")
+    });
 }
 
-/// Processor time of a process so far.
+/// Returns the user and system CPU time that a process has used.
 fn cpu_time(pid: u32) -> Duration {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
-    let fields: Vec<&str> = stat.rsplit(')').next().expect("fields").split_whitespace().collect();
-    let ticks: u64 = [11, 12].iter().map(|index| fields[*index].parse::<u64>().expect("ticks")).sum();
-    // A hundred ticks a second, whatever the kernel itself counts.
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("the server is not running");
+    let fields: Vec<&str> = stat.rsplit(')').next().expect("invalid /proc/PID/stat").split_whitespace().collect();
+    let ticks: u64 = [11, 12].iter().map(|index| fields[*index].parse::<u64>().expect("invalid /proc/PID/stat")).sum();
+    // `/proc` reports 100 ticks per second (`USER_HZ`), regardless of the kernel's internal tick rate.
     Duration::from_millis(10 * ticks)
 }
 
 fn set_open_file_limit(pid: u32, soft: u64) {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a pid");
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("invalid pid");
     let result = prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(soft), maximum: None });
-    // Without a privilege the hard limit cannot be raised: it stays as it is.
+    // An unprivileged process cannot raise the hard limit, so retry with the current hard limit.
     if result.is_err() {
         let own_limit = rustix::process::getrlimit(Resource::Nofile);
-        prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(soft), ..own_limit }).expect("a limit");
+        prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(soft), ..own_limit })
+            .expect("failed to set the open file limit");
     }
 }
 
 #[test]
 fn server_recovers_from_file_descriptor_exhaustion() {
     let mut server = Server::start(Options::default());
-    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
+    let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
     assert_eq!(send_and_wait(&mut client, "before"), (SUCCESS, 1));
     let open_files = server.open_files() as u64;
 
     set_open_file_limit(server.pid(), open_files + 4);
     let idle_conns: Vec<TcpStream> =
-        (0..40).map(|_| TcpStream::connect(server.tcp()).expect("the kernel takes it")).collect();
-    wait_for("the shortage to be noticed", TIMEOUT, || {
+        (0..40).map(|_| TcpStream::connect(server.tcp()).expect("failed to connect")).collect();
+    wait_for("the accept error in the log", TIMEOUT, || {
         server.log().contains("cannot accept connections").then_some(())
     });
     let before = cpu_time(server.pid());
     std::thread::sleep(Duration::from_secs(2));
     let cpu_used = cpu_time(server.pid()) - before;
-    assert!(cpu_used < Duration::from_millis(600), "it spins: {cpu_used:?} of two seconds");
-    assert_eq!(send_and_wait(&mut client, "meanwhile"), (SUCCESS, 2), "who is there is served");
+    assert!(cpu_used < Duration::from_millis(600), "the server is busy-looping: {cpu_used:?} of CPU time in 2 s");
+    assert_eq!(send_and_wait(&mut client, "meanwhile"), (SUCCESS, 2), "the existing connection must still be served");
 
-    // Those who left make room, for a client and for the HTTP API.
+    // Closing the idle connections frees file descriptors for a new client and for the HTTP API.
     drop(idle_conns);
     let mut late_client = wait_for("a login", TIMEOUT, || Connection::connect(&server.tcp(), &Login::new("cat")).ok());
     assert_eq!(send_and_wait(&mut late_client, "late").0, SUCCESS);
     set_open_file_limit(server.pid(), open_files + 1_000);
     assert_eq!(server.api().get("/health").status, 200);
     let clients: Vec<Connection> = (0..50)
-        .map(|n| Connection::connect(&server.tcp(), &Login::new(&format!("user {n}"))).expect("a login"))
+        .map(|n| Connection::connect(&server.tcp(), &Login::new(&format!("user {n}"))).expect("login failed"))
         .collect();
     assert_eq!(clients.len(), 50);
     assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail());

@@ -1,4 +1,5 @@
-//! Retention and deletion against the real server (docs/operations/retention.md). Faults at every step are the simulator's (`sim/src/world/retention`).
+//! Tests retention and deletion against a real server (docs/operations/retention.md). The simulator covers faults at
+//! each step (`sim/src/world/retention`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +26,7 @@ fn post_ok(api: &Api, path: &str, body: Value) -> Value {
     response.json()
 }
 
-/// A body that names a group, unless `more` has another type.
+/// Adds the channel to a request body. The channel type is 2 (group) unless `fields` specifies one.
 fn channel_body(channel_id: &str, mut fields: Value) -> Value {
     fields["channel_id"] = json!(channel_id);
     fields["channel_type"] = json!(fields["channel_type"].as_u64().unwrap_or(2));
@@ -38,7 +39,7 @@ fn send(api: &Api, channel_id: &str, from: &str, text: &str, mut fields: Value) 
     post_ok(api, "/message/send", channel_body(channel_id, fields))["data"].clone()
 }
 
-/// Text that no compression hides, 64 bytes for each block.
+/// Returns `64 * blocks` bytes of pseudorandom hex text, which stays searchable in compressed files.
 fn random_text(seed: u64, blocks: u64) -> String {
     (0..blocks).flat_map(|block| Sha256::digest(format!("{seed} {block}"))).map(|byte| format!("{byte:02x}")).collect()
 }
@@ -58,7 +59,12 @@ fn sync_page(api: &Api, channel_id: &str, mut fields: Value) -> Value {
 }
 
 fn message_seqs(messages: &Value) -> Vec<u64> {
-    messages.as_array().expect("messages").iter().filter_map(|m| m["message_seq"].as_u64()).collect()
+    messages
+        .as_array()
+        .expect("expected an array of messages")
+        .iter()
+        .filter_map(|m| m["message_seq"].as_u64())
+        .collect()
 }
 
 fn channel_seqs(api: &Api, channel_id: &str) -> Vec<u64> {
@@ -72,12 +78,12 @@ fn run_pass(api: &Api) -> Value {
 }
 
 fn wait_until_pruned(api: &Api) {
-    wait_until("all is pruned", || api.get("/retention").json()["unpruned"] == 0);
+    wait_until("all deleted messages to be pruned", || api.get("/retention").json()["unpruned"] == 0);
 }
 
-/// The sum over all files below a folder.
+/// Returns the sum of `count` over the contents of all files under `dir`.
 fn sum_over_files(dir: &Path, count: &impl Fn(&[u8]) -> usize) -> usize {
-    let paths = std::fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path());
+    let paths = std::fs::read_dir(dir).expect("failed to read the directory").flatten().map(|entry| entry.path());
     paths
         .map(|p| if p.is_dir() { sum_over_files(&p, count) } else { count(&std::fs::read(p).unwrap_or_default()) })
         .sum()
@@ -91,8 +97,11 @@ fn is_on_disk(server: &Server, text: &str) -> bool {
 
 fn stop_and_check_data(server: &mut Server) {
     assert!(server.sigterm().success());
-    let check =
-        Command::new(wukong_tests::server_binary()).arg("check-data").arg(server.data_dir()).output().expect("it runs");
+    let check = Command::new(wukong_tests::server_binary())
+        .arg("check-data")
+        .arg(server.data_dir())
+        .output()
+        .expect("failed to run the command");
     assert!(check.status.success(), "{}", String::from_utf8_lossy(&[check.stdout, check.stderr].concat()));
 }
 
@@ -119,7 +128,7 @@ fn deleted_messages_are_not_returned_or_counted_as_unread() {
     ] {
         assert_eq!(api.post("/message/delete", &channel_body("g", invalid)).status, 400);
     }
-    for _ in ["with their rows", "after a crash, and pruned"] {
+    for _ in ["before pruning", "after a crash and pruning"] {
         let api = server.api();
         let first = sync_page(&api, "g", json!({"start_message_seq": 1, "pull_mode": 1, "limit": 3}));
         assert_eq!(
@@ -153,8 +162,8 @@ fn most_specific_rule_applies() {
     send(&api, "exempt", "ann", "soon gone", json!({"expire": 1}));
     ["one", "two"].into_iter().for_each(|text| _ = send(&api, "bob", "ann", text, json!({"channel_type": 1})));
     let mut deleted = 0;
-    wait_until("the rules are met", || {
-        deleted += run_pass(&api)["deleted"].as_u64().expect("a count");
+    wait_until("the rules to be enforced", || {
+        deleted += run_pass(&api)["deleted"].as_u64().expect("expected a count");
         deleted >= 11
     });
     assert_eq!(
@@ -185,9 +194,9 @@ fn expired_message_does_not_affect_count_or_stream_text_of_others() {
     }
     send_event("ended", "stream.close");
     send(&api, "g", "eve", "", json!({"client_msg_no": "ended", "expire": 1}));
-    wait_until("it has expired", || channel_seqs(&api, "g") == [1, 2]);
+    wait_until("the message to expire", || channel_seqs(&api, "g") == [1, 2]);
     post_ok(&api, "/retention", json!({"all": true, "max_count": 2}));
-    wait_until("it is deleted", || run_pass(&api)["deleted"] != 0);
+    wait_until("the expired message to be deleted", || run_pass(&api)["deleted"] != 0);
     assert_eq!((channel_seqs(&api, "g"), has_text("ended")), (vec![1, 2], true));
     (0..20).for_each(|n| _ = send(&api, "g", &format!("u{n}"), "", json!({"client_msg_no": "open"})));
     assert_eq!(
@@ -206,12 +215,16 @@ fn rule_keeps_messages_with_pending_webhook_delivery() {
     let api = server.api();
     post_ok(&api, "/retention", json!({"all": true, "max_count": 1}));
     send_range(&api, "g", 1..=3);
-    wait_until("the pass says what it holds", || run_pass(&api)["blocked_by_hooks"] == 1);
+    wait_until("the pass to report the blocked channel", || run_pass(&api)["blocked_by_hooks"] == 1);
     assert_eq!(channel_seqs(&api, "g"), [1, 2, 3]);
-    // A call takes them, also from a feed that has them in memory.
+    // An explicit delete removes the messages anyway, even from a feed that has them in memory.
     post_ok(&api, "/message/delete", channel_body("g", json!({"to_seq": 3})));
-    wait_until("nothing is owed", || {
-        api.get("/hooks").json()["feeds"].as_array().expect("feeds").iter().all(|feed| feed["waiting"] == 0)
+    wait_until("the feeds to become empty", || {
+        api.get("/hooks").json()["feeds"]
+            .as_array()
+            .expect("expected an array of feeds")
+            .iter()
+            .all(|feed| feed["waiting"] == 0)
     });
 }
 
@@ -220,21 +233,21 @@ fn rule_keeps_messages_with_pending_webhook_delivery() {
 fn pass_resumes_after_crash_and_frees_disk_space() {
     let mut server = Server::start(options().env("WK_RETENTION_INTERVAL", "200ms"));
     let api = server.api();
-    // Long enough for blob files, and for many steps.
+    // The text is long enough to go to blob files, and the total needs many retention steps.
     let text = random_text(0, 200);
     (0..1_200).for_each(|_| _ = send(&api, "g", "ann", &text, json!({})));
-    // Without the history of the charts, whose size has nothing to do with messages.
+    // Measure only the database. The size of the metrics history is unrelated to the messages.
     let db = server.data_dir().join("db");
     let before = sum_over_files(&db, &<[u8]>::len);
     post_ok(&api, "/retention", json!({"all": true, "max_count": 10}));
     let deleted_to_seq = |api: &Api| {
         sync_page(api, "g", json!({"start_message_seq": 1, "pull_mode": 1, "limit": 1}))["deleted_to_seq"].as_u64()
     };
-    wait_until("the pass has begun", || deleted_to_seq(&api).is_some());
+    wait_until("the pass to start", || deleted_to_seq(&api).is_some());
     server.restart();
-    wait_until("the rule is met", || deleted_to_seq(&server.api()) == Some(1_190));
+    wait_until("the rule to be enforced", || deleted_to_seq(&server.api()) == Some(1_190));
     server.restart();
-    wait_until("the space returns by itself", || sum_over_files(&db, &<[u8]>::len) < before / 4);
+    wait_until("the disk space to be reclaimed automatically", || sum_over_files(&db, &<[u8]>::len) < before / 4);
     assert_eq!(channel_seqs(&server.api(), "g"), (1_191..=1_200).collect::<Vec<_>>());
     stop_and_check_data(&mut server);
 }
@@ -250,7 +263,7 @@ fn erased_user_leaves_no_message_text_on_disk() {
     send(&api, "g", "bob", &public, json!({}));
     send(&api, "elsewhere", "eve", &secret, json!({"header": {"sync_once": 1}}));
     send(&api, "eve", "bob", &secret, json!({"channel_type": 1}));
-    wait_until("all is indexed", || api.get("/search/status").json()["messages"] == 3);
+    wait_until("all messages to be indexed", || api.get("/search/status").json()["messages"] == 3);
     assert!(is_on_disk(&server, &secret));
     let all = json!({"messages": 3, "list_entries": 2, "conversations": 1, "devices": 1});
     let none = json!({"messages": 0, "list_entries": 0, "conversations": 0, "devices": 0});
@@ -263,7 +276,7 @@ fn erased_user_leaves_no_message_text_on_disk() {
     wait_until_pruned(&api);
     post_ok(&api, "/retention/compact", json!({}));
     assert_eq!(api.get("/search/status").json()["messages"], 1);
-    wait_until("old files are removed", || !is_on_disk(&server, &secret));
+    wait_until("the old files to be removed", || !is_on_disk(&server, &secret));
     assert!(is_on_disk(&server, &public));
     stop_and_check_data(&mut server);
 }

@@ -1,4 +1,5 @@
-//! Search in messages at the real server (docs/guide/search.md): what is found, by whom, and that the index misses nothing.
+//! Tests message search against a real server (docs/guide/search.md): matching, access control, and the completeness of
+//! the index.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,14 +13,14 @@ use wukong_tests::support::{Api, Options, Server, TempDir, wait_for};
 
 const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
-const INDEX_BUILT_LOG: &str = "the search index is built";
+const INDEX_BUILT_LOG: &str = "building the search index";
 const NO_RESULTS: [&str; 0] = [];
 
 fn search_options() -> Options {
     Options::default().arg("--search").arg("--shards=2")
 }
 
-/// A server with the group `g` of ann, bob and cat.
+/// Starts a server and creates the group `g` with the members ann, bob and cat.
 fn start(options: Options) -> (Server, Api) {
     let server = Server::start(options);
     let api = server.api();
@@ -28,8 +29,8 @@ fn start(options: Options) -> (Server, Api) {
 }
 
 fn merge_json(mut body: Value, extra: Value) -> Value {
-    let Value::Object(extra) = extra else { panic!("no object: {extra}") };
-    body.as_object_mut().expect("an object").extend(extra);
+    let Value::Object(extra) = extra else { panic!("expected a JSON object, got {extra}") };
+    body.as_object_mut().expect("expected an object").extend(extra);
     body
 }
 
@@ -47,7 +48,7 @@ fn encode_payload(value: &Value) -> String {
     STANDARD.encode(value.to_string())
 }
 
-/// From ann to the group, unless `more` says otherwise.
+/// Sends a text message from ann to the group `g`. The fields of `extra` override these defaults.
 fn send_text(api: &Api, msg_no: &str, text: &str, extra: Value) {
     let body = json!({"from_uid": "ann", "client_msg_no": msg_no, "payload": encode_payload(&json!({"type": 1, "content": text}))});
     assert_eq!(post_to_group(api, "/message/send", merge_json(body, extra))["status"], 200);
@@ -58,7 +59,7 @@ fn wait_for_status(api: &Api, description: &str, condition: impl Fn(&Value) -> b
 }
 
 fn wait_until_indexed(api: &Api, count: usize) {
-    wait_for_status(api, "the index to have all", |s| {
+    wait_for_status(api, "all messages to be indexed", |s| {
         s["messages"] == count && s["rebuilding"] == false && s["waiting"] == 0
     });
 }
@@ -72,11 +73,12 @@ fn search(api: &Api, uid: &str, text: &str, extra: Value) -> Value {
 }
 
 fn msg_nos(response: &Value) -> Vec<String> {
-    let messages = response["messages"].as_array().expect("a list");
-    messages.iter().map(|message| message["client_msg_no"].as_str().expect("a text").to_owned()).collect()
+    let messages = response["messages"].as_array().expect("expected an array");
+    messages.iter().map(|message| message["client_msg_no"].as_str().expect("expected a string").to_owned()).collect()
 }
 
-/// The total must not tell of more than is shown.
+/// Returns the `client_msg_no` of each match. Also asserts that `total` does not count messages that the user cannot
+/// see.
 fn find_with(api: &Api, uid: &str, text: &str, extra: Value) -> Vec<String> {
     let found = msg_nos(&search(api, uid, text, extra.clone()));
     assert_eq!(search(api, uid, text, merge_json(extra, json!({"page": 2})))["total"], found.len(), "{uid}, {text}");
@@ -88,8 +90,10 @@ fn find(api: &Api, uid: &str, text: &str) -> Vec<String> {
 }
 
 fn run_search_command(server: &Server, action: &str) -> (bool, String) {
-    let out =
-        Command::new(server_binary()).args(["search", action, "--http", &server.http()]).output().expect("it runs");
+    let out = Command::new(server_binary())
+        .args(["search", action, "--http", &server.http()])
+        .output()
+        .expect("failed to run the command");
     (out.status.success(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 
@@ -143,8 +147,8 @@ fn filters_paging_and_highlights_match_upstream_plugin() {
     send_text(&api, "chat", "my plan", json!({"channel_id": "bob", "channel_type": 1}));
     wait_until_indexed(&api, 3);
     let response = search(&api, "bob", "plan", json!({}));
-    assert_eq!(response["messages"][0]["channel_id"], "ann", "a chat goes by the other one");
-    let timestamp = |index: usize| response["messages"][index]["timestamp"].as_i64().expect("seconds");
+    assert_eq!(response["messages"][0]["channel_id"], "ann", "a person channel must be named after the other user");
+    let timestamp = |index: usize| response["messages"][index]["timestamp"].as_i64().expect("missing timestamp");
     for (extra, expected) in [
         (json!({"payload_types": [8, 9]}), "file"),
         (json!({"payload_types": [1], "payload": {"content": " "}}), "chat text"),
@@ -207,15 +211,15 @@ fn highlight_escapes_all_strings_of_selected_field_only() {
 #[test]
 fn results_are_newest_first_regardless_of_message_ids() {
     let (_server, api) = start(Options::default().arg("--search").arg("--shards=4"));
-    // The blocks of ids that the shards have reserved grow old.
+    // Let the blocks of message ids that the shards have reserved become old.
     std::thread::sleep(Duration::from_millis(2_100));
     for n in 0..24 {
         let chat = json!({"from_uid": format!("u{}", n / 2), "channel_id": "dan", "channel_type": 1});
         send_text(&api, &n.to_string(), "hi", chat);
-        // Each in a millisecond of its own.
+        // Give each message its own millisecond.
         std::thread::sleep(Duration::from_millis(2));
     }
-    // Many in the same one.
+    // Then send many messages within the same millisecond.
     std::thread::scope(|scope| {
         for (from, api) in (0..8).map(|n| (format!("u{n}"), &api)) {
             scope.spawn(move || {
@@ -230,7 +234,10 @@ fn results_are_newest_first_regardless_of_message_ids() {
     };
     assert_eq!(find(&api, "dan", "hi"), Vec::from_iter((0..24).rev().map(|n| n.to_string())));
     assert_eq!(field_values("bob", "message_seq"), Vec::from_iter((1..=80).rev()));
-    assert!(!field_values("dan", "message_id").iter().rev().is_sorted(), "ids would have given another order");
+    assert!(
+        !field_values("dan", "message_id").iter().rev().is_sorted(),
+        "the test needs message ids that are not in time order"
+    );
 }
 
 #[test]
@@ -243,7 +250,7 @@ fn user_finds_only_currently_readable_messages() {
     assert_eq!(find(&api, "cat", "secret"), ["old"]);
 
     post_to_group(&api, "/conversations/clearUnread", json!({"uid": "dan"}));
-    assert_eq!(find(&api, "dan", "secret"), NO_RESULTS, "a cursor makes no member");
+    assert_eq!(find(&api, "dan", "secret"), NO_RESULTS, "a read cursor must not grant membership");
     assert_eq!(find_with(&api, "dan", "secret", json!({"channel_id": "g", "channel_type": 2})), NO_RESULTS);
     post_to_group(&api, "/channel/subscriber_add", json!({"subscribers": ["dan"]}));
     assert_eq!(find(&api, "dan", "secret"), ["old"]);
@@ -253,22 +260,22 @@ fn user_finds_only_currently_readable_messages() {
     assert_eq!(find(&api, "cat", "secret"), NO_RESULTS);
     post_to_group(&api, "/channel/subscriber_remove", json!({"subscribers": ["cat"]}));
     post_to_group(&api, "/channel/subscriber_add", json!({"subscribers": ["cat"]}));
-    assert_eq!(find(&api, "cat", "secret"), ["old"], "the later change counts (semantics 6.2.7)");
+    assert_eq!(find(&api, "cat", "secret"), ["old"], "the later change must win (semantics 6.2.7)");
     post_to_group(&api, "/channel/subscriber_remove", json!({"subscribers": ["cat"]}));
     assert_eq!(find(&api, "cat", "secret"), NO_RESULTS);
 
     post_to_group(&api, "/conversations/delete", json!({"uid": "bob"}));
     send_text(&api, "new", "secret", json!({"expire": 3600}));
     send_text(&api, "brief", "secret", json!({"expire": 2}));
-    wait_for("a lifetime to end", SEARCH_TIMEOUT, || {
+    wait_for("the short-lived message to expire", SEARCH_TIMEOUT, || {
         (server.api().channel_messages("ann", "g", 2, 1).len() == 2).then_some(())
     });
-    wait_for("the new one", SEARCH_TIMEOUT, || {
+    wait_for("the new message to be indexed", SEARCH_TIMEOUT, || {
         (msg_nos(&search(&api, "ann", "secret", json!({}))).len() == 3).then_some(())
     });
     assert_eq!(find(&api, "bob", "secret"), ["new", "chat"]);
     assert_eq!(find(&api, "ann", "secret"), ["new", "chat", "old"]);
-    // A start takes out what has expired.
+    // A restart removes expired messages from the index.
     server.sigterm();
     server.launch();
     wait_until_indexed(&api, 3);
@@ -286,7 +293,7 @@ fn audience_message_is_found_only_by_audience_and_sender() {
     }
 }
 
-/// A whole lane.
+/// Streams `text` to the lane `key` of a message, and closes the lane.
 fn stream_text(api: &Api, msg_no: &str, key: &str, visibility: &str, text: &str) {
     for (kind, payload) in [("stream.delta", json!({"kind": "text", "delta": text})), ("stream.close", json!({}))] {
         let event = json!({"from_uid": "ann", "client_msg_no": msg_no, "event_id": format!("{key}-{kind}"), "event_type": kind});
@@ -318,7 +325,7 @@ fn finished_stream_text_is_found_and_survives_rebuild() {
     check();
 }
 
-/// Ann writes to so many people.
+/// Sends one message from ann to each of `count` users.
 fn send_to_users(api: &Api, count: usize) {
     let to: Vec<String> = (0..count).map(|n| format!("u{n}")).collect();
     post_ok(
@@ -335,7 +342,7 @@ fn crash_during_indexing_or_rebuild_loses_no_messages() {
     for round in 0..4 {
         send_to_users(&api, 150);
         if round >= 2 {
-            wait_for_status(&api, "some of them", |s| s["messages"].as_u64() > Some(150 * round));
+            wait_for_status(&api, "some of the messages to be indexed", |s| s["messages"].as_u64() > Some(150 * round));
         }
         server.restart();
     }
@@ -348,16 +355,17 @@ fn crash_during_indexing_or_rebuild_loses_no_messages() {
         wait_for_status(&api, "progress", |s| s["slots_done"].as_u64() >= Some(slots));
         server.restart();
     }
-    assert_eq!(wait_for_status(&api, "the end", |s| s["rebuilding"] == false)["messages"], 600);
+    assert_eq!(wait_for_status(&api, "the rebuild to finish", |s| s["rebuilding"] == false)["messages"], 600);
     assert_eq!(find(&api, "ann", "hello"), all);
-    assert!(server.log().matches(INDEX_BUILT_LOG).count() <= 2, "it goes on, and does not begin again");
+    assert!(server.log().matches(INDEX_BUILT_LOG).count() <= 2, "the rebuild must resume instead of starting again");
 }
 
 #[test]
 fn index_is_absent_when_disabled_and_catches_up_when_enabled() {
     let dir = TempDir::new();
     let config = dir.path().join("wukongim.yaml");
-    let set_enabled = |enabled: bool| fs::write(&config, format!("search:\n  on: {enabled}\n")).expect("written");
+    let set_enabled =
+        |enabled: bool| fs::write(&config, format!("search:\n  on: {enabled}\n")).expect("failed to write the file");
     set_enabled(false);
     let (mut server, api) = start(Options::default().arg("--config").arg(&config));
     assert!(!server.data_dir().join("search").exists());
@@ -383,27 +391,37 @@ fn missing_or_corrupt_index_is_rebuilt() {
     send_to_users(&api, 20);
     wait_until_indexed(&api, 20);
     let index_dir = server.data_dir().join("search");
-    // With its first two pages the index opens, and the damage shows in a query.
+    // If its first two pages are intact, the index opens, and only a query detects the corruption.
     for intact_bytes in [None, Some(0), Some(2 * 4096)] {
         server.sigterm();
-        let mut bytes = fs::read(index_dir.join("index.db")).expect("the index");
-        fs::remove_dir_all(&index_dir).expect("removed");
+        let mut bytes = fs::read(index_dir.join("index.db")).expect("failed to read the index");
+        fs::remove_dir_all(&index_dir).expect("failed to remove the directory");
         if let Some(intact_bytes) = intact_bytes {
             bytes.iter_mut().skip(intact_bytes).for_each(|byte| *byte = 0xA5);
-            fs::create_dir(&index_dir).and_then(|()| fs::write(index_dir.join("index.db"), bytes)).expect("written");
+            fs::create_dir(&index_dir)
+                .and_then(|()| fs::write(index_dir.join("index.db"), bytes))
+                .expect("failed to write the file");
         }
         server.launch();
-        wait_for("all to be found", SEARCH_TIMEOUT, || {
+        wait_for("all messages to be found", SEARCH_TIMEOUT, || {
             (api.post(ROUTE, &json!({"uid": "ann"})).json()["total"] == 20).then_some(())
         });
         wait_until_indexed(&api, 20);
-        for path in
-            fs::read_dir(&index_dir).expect("a folder").flatten().map(|file| file.path()).chain([index_dir.clone()])
+        for path in fs::read_dir(&index_dir)
+            .expect("failed to read the directory")
+            .flatten()
+            .map(|file| file.path())
+            .chain([index_dir.clone()])
         {
-            assert_eq!(fs::metadata(&path).expect("a file").permissions().mode() & 0o077, 0, "{}", path.display());
+            assert_eq!(
+                fs::metadata(&path).expect("failed to read the file's metadata").permissions().mode() & 0o077,
+                0,
+                "{}",
+                path.display()
+            );
         }
     }
-    assert!(server.log().contains("because it is damaged"));
+    assert!(server.log().contains("reason=\"the index is corrupt\""));
 }
 
 #[test]
@@ -413,15 +431,19 @@ fn disk_errors_only_delay_indexing() {
     let (mut server, api) = start(search_options().arg("--test-free-space-file").arg(&free_space_file));
     server.sigterm();
     let index_dir = server.data_dir().join("search");
-    fs::remove_dir_all(&index_dir).and_then(|()| fs::write(&index_dir, "in the way")).expect("replaced");
+    fs::remove_dir_all(&index_dir)
+        .and_then(|()| fs::write(&index_dir, "in the way"))
+        .expect("failed to replace the directory");
     server.launch();
     send_text(&api, "m", "hello", json!({}));
-    wait_for_status(&api, "the cause", |s| s["error"].as_str().is_some_and(|error| error.contains("cannot be used")));
+    wait_for_status(&api, "the index error in the status", |s| {
+        s["error"].as_str().is_some_and(|error| error.contains("cannot be used"))
+    });
     assert_eq!(api.post(ROUTE, &json!({"uid": "bob"})).status, 503);
-    fs::remove_file(&index_dir).expect("removed");
+    fs::remove_file(&index_dir).expect("failed to remove the file");
     wait_until_indexed(&api, 1);
 
-    fs::write(&free_space_file, "1000").expect("written");
+    fs::write(&free_space_file, "1000").expect("failed to write the file");
     server.restart();
     let (success, output) = run_search_command(&server, "rebuild");
     assert!(!success && output.contains("nearly full"), "{output}");

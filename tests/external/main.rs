@@ -1,8 +1,8 @@
-//! End-to-end tests with a prerequisite besides the server binary, in one module per prerequisite.
+//! End-to-end tests that need something besides the server binary. There is one module per prerequisite.
 //!
-//! Every test is `#[ignore = "needs …"]`, and fails if it is selected while its prerequisite is missing. To run a
-//! module: `cargo test --test external -- --ignored browser::`. The filter `plugins::` also matches
-//! `published_plugins::`; add `--skip published_plugins` to leave that module out.
+//! Every test is marked `#[ignore = "needs …"]`, and fails if it is selected while its prerequisite is missing. To run
+//! one module, use `cargo test --test external -- --ignored browser::`. The filter `plugins::` also matches
+//! `published_plugins::`; add `--skip published_plugins` to exclude that module.
 
 mod browser;
 mod mount;

@@ -1,4 +1,4 @@
-//! A real file system fills up while the server runs.
+//! Tests that the server recovers when a real file system runs out of space.
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::{self, File};
@@ -10,7 +10,7 @@ use wukong_tests::support::{Options, Server, TempDir};
 
 const MIB: u64 = 1 << 20;
 
-/// A file system of its own in memory.
+/// A mounted tmpfs, which is unmounted on drop.
 struct TmpfsMount(PathBuf);
 
 impl TmpfsMount {
@@ -21,14 +21,14 @@ impl TmpfsMount {
     }
 
     fn free_bytes(&self) -> u64 {
-        let stats = statvfs(&self.0).expect("it tells");
+        let stats = statvfs(&self.0).expect("statvfs failed");
         stats.f_bavail * stats.f_frsize
     }
 }
 
 impl Drop for TmpfsMount {
     fn drop(&mut self) {
-        // Lazily: what still runs there keeps it until it ends.
+        // Unmount lazily, because a process may still have files open on the file system.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
@@ -38,17 +38,19 @@ impl Drop for TmpfsMount {
 fn server_recovers_from_real_full_file_system() {
     let dir = TempDir::new();
     let mount = TmpfsMount::new(dir.path(), 384 * MIB);
-    // More than the log takes beforehand, which is free again for a moment after a crash.
+    // The reserve must exceed the space that the WAL preallocates, because a crash frees that space temporarily.
     let reserve = 160 * MIB;
     let options =
         Options::default().arg("--storage-reserve").arg(reserve.to_string()).env("WK_DATADIR", dir.path().join("data"));
     let mut server = Server::start(options);
     let filler_file = dir.path().join("other");
     let fill = || {
-        let file = File::create(&filler_file).expect("a file");
+        let file = File::create(&filler_file).expect("failed to create the filler file");
         let size = mount.free_bytes() - reserve / 2;
-        fallocate(&file, FallocateFlags::empty(), 0, size).expect("space for it");
+        fallocate(&file, FallocateFlags::empty(), 0, size).expect("failed to allocate the filler file");
     };
-    assert_recovers_from_full_disk(&mut server, &fill, &|| fs::remove_file(&filler_file).expect("removed"));
+    assert_recovers_from_full_disk(&mut server, &fill, &|| {
+        fs::remove_file(&filler_file).expect("failed to remove the filler file")
+    });
     drop(server);
 }

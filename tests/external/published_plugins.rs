@@ -1,4 +1,5 @@
-//! The published plugins `hello` and `ai-example`, as finished binaries from the folder `WUKONG_PLUGINS`.
+//! Runs upstream's published plugins `hello` and `ai-example`. The prebuilt binaries must be in the directory that
+//! `WUKONG_PLUGINS` specifies.
 
 use serde_json::json;
 use std::fs;
@@ -9,7 +10,7 @@ use wukong_tests::workspace_root;
 #[test]
 #[ignore = "needs hello.wkp and ai-example.wkp in WUKONG_PLUGINS"]
 fn published_plugins_run_unchanged() {
-    let hint = "set WUKONG_PLUGINS to a folder with hello.wkp and ai-example.wkp (docs/guide/plugins.md)";
+    let hint = "set WUKONG_PLUGINS to a directory with hello.wkp and ai-example.wkp (docs/guide/plugins.md)";
     let dir = workspace_root().join(std::env::var_os("WUKONG_PLUGINS").unwrap_or_else(|| panic!("{hint}")));
     let (hello, ai) = ("wk.plugin.hello", "wk.plugin.ai-example");
     let mut w = World::start(Options::default(), &[]);
@@ -39,11 +40,15 @@ fn published_plugins_run_unchanged() {
     w.server.restart();
     let mut ann = w.connect("ann");
     ann.send_to("bot", &text("and now?"));
-    wait_until("an answer by the new name", || ann.next_message() == json!(["bot", "我是Ada,收到您的消息：hello"]));
+    wait_until("a reply with the configured name", || {
+        ann.next_message() == json!(["bot", "我是Ada,收到您的消息：hello"])
+    });
     assert!(w.server.sigterm().success());
-    for line in
-        ["plugin stop...", "hello.wkp is stopped (exit status: 0)", "ai-example.wkp is stopped (exit status: 0)"]
-    {
+    for line in [
+        "plugin stop...",
+        "plugin stopped file=hello.wkp status=exit status: 0",
+        "plugin stopped file=ai-example.wkp status=exit status: 0",
+    ] {
         w.wait_for_log(line);
     }
 }

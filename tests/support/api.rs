@@ -1,4 +1,4 @@
-//! The management API: whole answers for the tests of its envelopes, and whole channels for the books.
+//! A blocking test client for the HTTP API. It returns raw responses, and can read all messages of a channel.
 
 use super::{TIMEOUT, Victim};
 use base64::Engine;
@@ -8,16 +8,18 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use wukong_client::blocking;
 
-/// An answer as it came.
+/// An HTTP response with its status, headers and body.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
+    /// The status code, such as 200.
     pub status: u16,
     headers: Vec<(String, String)>,
+    /// The body, with any chunked encoding removed.
     pub body: String,
 }
 
 impl HttpResponse {
-    /// The value of a header, if there is exactly one.
+    /// Returns the value of the header `name`, or `None` if the header is missing or repeated.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut found = self.headers.iter().filter(|(n, _)| n.eq_ignore_ascii_case(name));
@@ -27,25 +29,32 @@ impl HttpResponse {
         }
     }
 
+    /// Parses the body as JSON.
+    ///
     /// # Panics
-    /// The body is not JSON.
+    /// Panics if the body is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("not JSON ({e}): {self:?}"))
     }
 }
 
-/// A message as /channel/messagesync gives it.
+/// A message as `/channel/messagesync` returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMessage {
+    /// Position in the channel, starting at 1.
     pub seq: u64,
+    /// The globally unique message id.
     pub id: i64,
+    /// The sender's deduplication key.
     pub client_msg_no: String,
+    /// The sender's uid.
     pub from: String,
+    /// The payload, decoded from base64.
     pub payload: Vec<u8>,
 }
 
-/// The API of one server.
+/// A client for the HTTP API of one server.
 pub struct Api {
     addr: String,
     http: blocking::Api,
@@ -53,15 +62,16 @@ pub struct Api {
 }
 
 impl Api {
+    /// Creates a client for the API at `addr` (`host:port`).
     #[must_use]
     pub fn new(addr: &str) -> Api {
         Api { addr: addr.to_owned(), http: blocking::Api::new(addr), victim: Victim::default() }
     }
 
-    /// One request on a connection of its own, with the answer as it comes.
+    /// Sends one request on a new connection and returns the response, whatever its status.
     ///
     /// # Panics
-    /// There is no answer, or it is not HTTP.
+    /// Panics if there is no valid HTTP response.
     #[must_use]
     pub fn request(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
         let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", self.addr);
@@ -72,53 +82,59 @@ impl Api {
         self.send_raw(&request)
     }
 
-    /// Sends a text as it is, on a connection of its own that the server is asked to close, and reads the answer.
+    /// Sends `request` unchanged on a new connection, and reads until the server closes the connection.
     ///
     /// # Panics
-    /// There is no answer, or it is not HTTP.
+    /// Panics if there is no valid HTTP response, or if the server keeps the connection open.
     #[must_use]
     pub fn send_raw(&self, request: &str) -> HttpResponse {
         self.victim.step();
-        let mut stream = TcpStream::connect(&self.addr).expect("the API listens");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
-        stream.write_all(request.as_bytes()).expect("the request is taken");
+        let mut stream = TcpStream::connect(&self.addr).expect("failed to connect to the HTTP API");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("failed to set the read timeout");
+        stream.write_all(request.as_bytes()).expect("failed to write the request");
         let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).expect("the answer ends");
-        parse_response(&String::from_utf8(bytes).expect("UTF-8"))
+        stream.read_to_end(&mut bytes).expect("failed to read the response");
+        parse_response(&String::from_utf8(bytes).expect("invalid UTF-8"))
     }
 
+    /// Sends a GET request. See [`Self::request`].
     #[must_use]
     pub fn get(&self, path: &str) -> HttpResponse {
         self.request("GET", path, &[], "")
     }
 
+    /// Sends a POST request with a JSON body. See [`Self::request`].
     #[must_use]
     pub fn post(&self, path: &str, body: &Value) -> HttpResponse {
         self.request("POST", path, &[("Content-Type", "application/json")], &body.to_string())
     }
 
-    /// POST /user/token.
+    /// Registers a device's token with `POST /user/token`.
     ///
     /// # Panics
-    /// It is refused.
+    /// Panics if the server rejects the request.
     pub fn set_token(&self, uid: &str, token: &str, device_flag: u8) {
         let body = json!({"uid": uid, "token": token, "device_flag": device_flag, "device_level": 0});
         let response = self.post("/user/token", &body);
-        assert_eq!((response.status, response.json()), (200, json!({"status": 200})), "token of {uid}");
+        assert_eq!(
+            (response.status, response.json()),
+            (200, json!({"status": 200})),
+            "failed to set the token of {uid}"
+        );
     }
 
-    /// Everything in the person channel of `me` and `peer` from `seq` on, page by page.
+    /// Returns all messages between `login_uid` and `peer`, starting at `seq`.
     ///
     /// # Panics
-    /// The API fails.
+    /// Panics if a request fails.
     pub fn person_messages(&mut self, login_uid: &str, peer: &str, seq: u64) -> Vec<StoredMessage> {
         self.channel_messages(login_uid, peer, 1, seq)
     }
 
-    /// The same of a channel of any type.
+    /// Returns all messages of a channel that `login_uid` can read, starting at `seq`. Fetches as many pages as needed.
     ///
     /// # Panics
-    /// The API fails.
+    /// Panics if a request fails.
     pub fn channel_messages(
         &mut self,
         login_uid: &str,
@@ -135,10 +151,10 @@ impl Api {
                 "start_message_seq": next, "end_message_seq": 0, "limit": 1000, "pull_mode": 1,
             });
             let page = self.http.post("/channel/messagesync", &body).unwrap_or_else(|e| panic!("messagesync: {e}"));
-            let messages = page["messages"].as_array().expect("a list");
+            let messages = page["messages"].as_array().expect("expected an array");
             all.extend(messages.iter().map(parse_message));
             match (page["more"].as_i64(), messages.last()) {
-                (Some(1), Some(last)) => next = last["message_seq"].as_u64().expect("a seq") + 1,
+                (Some(1), Some(last)) => next = last["message_seq"].as_u64().expect("missing message_seq") + 1,
                 _ => return all,
             }
         }
@@ -147,14 +163,14 @@ impl Api {
 
 fn parse_message(message: &Value) -> StoredMessage {
     let text = |name: &str| message[name].as_str().unwrap_or_else(|| panic!("no {name} in {message}")).to_owned();
-    let id = message["message_id"].as_i64().expect("an id");
+    let id = message["message_id"].as_i64().expect("missing id");
     assert_eq!(text("message_idstr"), id.to_string());
     StoredMessage {
-        seq: message["message_seq"].as_u64().expect("a seq"),
+        seq: message["message_seq"].as_u64().expect("missing message_seq"),
         id,
         client_msg_no: text("client_msg_no"),
         from: text("from_uid"),
-        payload: STANDARD.decode(text("payload")).expect("base64"),
+        payload: STANDARD.decode(text("payload")).expect("invalid base64"),
     }
 }
 
@@ -166,7 +182,7 @@ fn parse_response(text: &str) -> HttpResponse {
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
         .collect();
-    let mut response = HttpResponse { status: status.expect("a status line"), headers, body: body.to_owned() };
+    let mut response = HttpResponse { status: status.expect("invalid status line"), headers, body: body.to_owned() };
     if response.header("transfer-encoding") == Some("chunked") {
         response.body = dechunk(body);
     }
@@ -176,12 +192,12 @@ fn parse_response(text: &str) -> HttpResponse {
 fn dechunk(mut rest: &str) -> String {
     let mut body = String::new();
     while let Some((size, after)) = rest.split_once("\r\n") {
-        let size = usize::from_str_radix(size, 16).expect("the size of a chunk");
+        let size = usize::from_str_radix(size, 16).expect("invalid chunk size");
         if size == 0 {
             break;
         }
         body += &after[..size];
-        rest = after[size..].strip_prefix("\r\n").expect("the end of a chunk");
+        rest = after[size..].strip_prefix("\r\n").expect("missing CRLF after a chunk");
     }
     body
 }

@@ -1,4 +1,4 @@
-//! The commands, and the books of what a server has acknowledged.
+//! Helpers for the backup tests: they run the backup commands, and track the data that a restored server must have.
 
 use super::{Api, Options, Server, StoredMessage, TempDir, wait_for};
 use base64::Engine;
@@ -12,20 +12,23 @@ use std::time::Duration;
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
 
+/// Timeout for each wait in a backup test.
 pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of test groups. Their ids are `g0`, `g1` and so on.
 pub const GROUPS: usize = 12;
 
+/// Returns the server options for backup tests: token authentication and two shards.
 pub fn options() -> Options {
     Options::default().arg("--token-auth").arg("--shards=2")
 }
 
-/// An empty repository, and a server with some data.
+/// Creates an empty repository and starts a server with some data.
 pub fn setup() -> (Repository, ExpectedState, Server) {
     let server = Server::start(options());
     (Repository::local(), ExpectedState::populate(&server), server)
 }
 
-/// A process that ends with its owner.
+/// A child process that is killed on drop.
 pub struct ChildGuard(pub Child);
 
 impl Drop for ChildGuard {
@@ -35,23 +38,29 @@ impl Drop for ChildGuard {
     }
 }
 
+/// A backup repository, with methods that run commands against it.
 pub struct Repository {
+    /// Scratch directory. It also contains the repository if that is local.
     pub dir: TempDir,
+    /// The repository argument of the commands: a path or an `s3://` URL.
     pub location: String,
+    /// The complete environment of the commands.
     pub env: Vec<(&'static str, String)>,
 }
 
 impl Repository {
+    /// Returns an empty repository in a new temporary directory.
     pub fn local() -> Self {
         let dir = TempDir::new();
         Self { location: dir.path().join("backups/chat").display().to_string(), dir, env: Vec::new() }
     }
 
+    /// Returns the path of `file` in a local repository.
     pub fn path(&self, file: &str) -> PathBuf {
         Path::new(&self.location).join(file)
     }
 
-    /// The repository follows the words of `line`.
+    /// Builds the command `wukongim <line> <location>`, with `--data-dir` if `dir` is given.
     pub fn command(&self, line: &str, dir: Option<&Path>) -> Command {
         let mut command = Command::new(crate::server_binary());
         command.args(line.split(' ')).arg(&self.location).args(dir.map(|dir| format!("--data-dir={}", dir.display())));
@@ -59,36 +68,40 @@ impl Repository {
         command
     }
 
+    /// Runs [`Self::command`], asserts that it succeeds, and returns its output.
     #[track_caller]
     pub fn run_ok(&self, line: &str, dir: Option<&Path>) -> String {
         run(&mut self.command(line, dir), 0)
     }
 
+    /// Runs [`Self::command`], and asserts that it exits with code 1 and prints `reason`.
     #[track_caller]
     pub fn assert_fails(&self, line: &str, dir: Option<&Path>, reason: &str) {
         assert_contains(&run(&mut self.command(line, dir), 1), reason);
     }
 
+    /// Backs up `server` and returns the command's output.
     #[track_caller]
     pub fn back_up(&self, server: &Server) -> String {
         self.run_ok(&backup_command(server), None)
     }
 
-    /// A server that runs with the newest backup.
+    /// Restores the newest backup, verifies the restored directory, and starts a server on it.
     pub fn restore(&self) -> Server {
         let mut server = Server::new(options());
         self.run_ok("restore", Some(&server.data_dir()));
-        assert_contains(&self.run_ok("verify", Some(&server.data_dir())), "is equal to it");
+        assert_contains(&self.run_ok("verify", Some(&server.data_dir())), "matches it");
         server.launch();
         server
     }
 
+    /// Returns the object files of a local repository that contain `text`.
     pub fn objects_containing(&self, text: &str) -> Vec<PathBuf> {
         let contains = |file: &PathBuf| String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text);
         files(&self.path("objects")).into_iter().filter(contains).collect()
     }
 
-    /// The file of the newest backup, and what it says.
+    /// Returns the path and the parsed content of the newest manifest.
     pub fn manifest(&self) -> (PathBuf, Value) {
         let file = files(&self.path("backups")).pop().unwrap();
         let manifest = serde_json::from_str(fs::read_to_string(&file).unwrap().rsplit_once("crc ").unwrap().0);
@@ -96,16 +109,19 @@ impl Repository {
     }
 }
 
+/// Returns the arguments that back up `server`, without the repository.
 pub fn backup_command(server: &Server) -> String {
     format!("backup --http {}", server.http())
 }
 
+/// Returns the paths of the entries in `folder`, sorted.
 pub fn files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::from_iter(fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()));
     files.sort();
     files
 }
 
+/// Runs `command`, asserts that it exits with `code`, and returns its stdout followed by its stderr.
 #[track_caller]
 pub fn run(command: &mut Command, code: i32) -> String {
     let output = command.output().unwrap();
@@ -114,16 +130,19 @@ pub fn run(command: &mut Command, code: i32) -> String {
     printed
 }
 
+/// Asserts that `printed` contains `part`, and shows both on failure.
 #[track_caller]
 pub fn assert_contains(printed: &str, part: &str) {
-    assert!(printed.contains(part), "no {part:?} in {printed}");
+    assert!(printed.contains(part), "{part:?} not found in {printed}");
 }
 
+/// Kills `server`, asserts that `wukongim check-data` accepts its data directory, and returns the report.
 pub fn check_data(server: &mut Server) -> String {
     server.kill9();
     run(Command::new(crate::server_binary()).arg("check-data").arg(server.data_dir()), 0)
 }
 
+/// Posts `body`, asserts status 200, and returns the JSON response.
 #[track_caller]
 pub fn post(api: &Api, path: &str, body: &Value) -> Value {
     let response = api.post(path, body);
@@ -131,6 +150,7 @@ pub fn post(api: &Api, path: &str, body: &Value) -> Value {
     response.json()
 }
 
+/// Sends a message from ann to the group with index `group`, and returns the message as it must be stored.
 pub fn send(api: &Api, group: usize, msg_no: &str, payload: &[u8]) -> StoredMessage {
     let body = json!({"from_uid": "ann", "channel_id": format!("g{group}"), "channel_type": 2, "client_msg_no": msg_no,
         "payload": STANDARD.encode(payload)});
@@ -140,14 +160,17 @@ pub fn send(api: &Api, group: usize, msg_no: &str, payload: &[u8]) -> StoredMess
     StoredMessage { seq, id, client_msg_no: msg_no.to_owned(), from: "ann".to_owned(), payload: payload.to_vec() }
 }
 
-/// What was acknowledged: the messages of each group, and who got a token.
+/// The writes that a server has acknowledged, which a restored server must also have.
 #[derive(Clone, Default)]
 pub struct ExpectedState {
+    /// The messages of each group, in seq order.
     pub groups: [Vec<StoredMessage>; GROUPS],
+    /// Users that have a token. Each token equals the uid.
     users: Vec<String>,
 }
 
 impl ExpectedState {
+    /// Creates the groups on `server` and writes one round of data.
     pub fn populate(server: &Server) -> Self {
         let (api, mut expected) = (server.api(), Self::default());
         for group in 0..GROUPS {
@@ -161,11 +184,14 @@ impl ExpectedState {
         expected
     }
 
+    /// Sends a message to the group with index `group`, and records it.
     pub fn send(&mut self, api: &Api, group: usize, payload: &[u8]) {
         self.groups[group].push(send(api, group, &wukong_client::sys::new_msg_no(), payload));
     }
 
-    /// The token comes last: until something else is written, only the log of its slot has it.
+    /// Sends one message to each group, then sets the token of a new user.
+    ///
+    /// The token is written last, so that it exists only in its slot's log until the next write.
     pub fn write_round(&mut self, api: &Api) {
         let uid = format!("person{}", self.users.len());
         (0..GROUPS).for_each(|group| self.send(api, group, uid.as_bytes()));
@@ -173,7 +199,7 @@ impl ExpectedState {
         self.users.push(uid);
     }
 
-    /// Does `work` while more is written. The books are those of the moment before.
+    /// Runs `work` while more rounds are being written. Returns the state from just before `work` started.
     pub fn under_load(mut self, server: &Server, work: impl FnOnce() + Send) -> Self {
         let (api, latest) = (server.api(), Mutex::new(None));
         std::thread::scope(|scope| {
@@ -190,18 +216,24 @@ impl ExpectedState {
         })
     }
 
-    /// All is there, and the server goes on from it. The books then have what it holds.
+    /// Asserts that `server` has all expected data and continues its seqs and message ids from there.
+    ///
+    /// Afterwards, `self` matches the content of `server`, including the round that this check writes.
     pub fn check(&mut self, server: &Server) {
         let mut api = server.api();
         for (group, acked) in self.groups.iter_mut().enumerate() {
             let stored = api.channel_messages("bob", &format!("g{group}"), 2, 1);
             assert!(stored.starts_with(acked), "group {group}: {} stored, {} acknowledged", stored.len(), acked.len());
-            assert_eq!(send(&api, group, &acked[0].client_msg_no, &acked[0].payload), acked[0], "sent again");
+            assert_eq!(
+                send(&api, group, &acked[0].client_msg_no, &acked[0].payload),
+                acked[0],
+                "a resend must be deduplicated"
+            );
             *acked = stored;
         }
         for uid in &self.users {
             let login = Login { token: uid.clone(), device_flag: 0, ..Login::new(uid) };
-            assert!(Connection::connect(&server.tcp(), &login).is_ok(), "the token of {uid}");
+            assert!(Connection::connect(&server.tcp(), &login).is_ok(), "login failed for {uid}");
         }
         let conversations = post(&api, "/conversation/sync", &json!({"uid": "bob", "msg_count": 1}));
         assert_eq!(conversations.as_array().unwrap().len(), GROUPS);

@@ -1,31 +1,33 @@
-//! Several real servers that are one cluster.
+//! Starts and controls a cluster of real server processes.
 
 use super::ports::Port;
 use super::{Api, HttpResponse, Options, Server, Victim, wait_for};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// What the nodes of all tests prove to each other.
+/// The cluster secret that all tests use.
 pub const SECRET: &str = "a secret of this test";
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const SLOTS: usize = 64;
 const TRANSFER_CONCURRENCY: usize = 16;
 
-/// Nodes with the ids 1, 2, 3 and so on, in this order. They end with their owner.
+/// A cluster whose processes are killed on drop.
 #[derive(Debug)]
 pub struct Cluster {
+    /// The nodes in id order: the node at index `i` has id `i + 1`.
     pub nodes: Vec<Server>,
+    /// The peer port of each node.
     ports: Vec<Port>,
 }
 
 impl Cluster {
-    /// Three nodes that serve, each with these options.
+    /// Starts three nodes with the same options, and waits until the cluster is healthy.
     #[must_use]
     pub fn start(options: &Options) -> Cluster {
         Cluster::with_node_list(3, options).launched()
     }
 
-    /// Each node has the list of all. None runs yet.
+    /// Creates `size` nodes that each have the full node list. Does not start them.
     #[must_use]
     pub fn with_node_list(size: usize, options: &Options) -> Cluster {
         Cluster::new(size, |cluster, _| {
@@ -34,7 +36,7 @@ impl Cluster {
         })
     }
 
-    /// The first node knows their number, the others its address. None runs yet.
+    /// Creates `size` nodes: the first has `--nodes`, and the others `--join` it. Does not start them.
     #[must_use]
     pub fn with_join(size: usize, options: &Options) -> Cluster {
         Cluster::new(size, |cluster, index| match index {
@@ -43,7 +45,9 @@ impl Cluster {
         })
     }
 
-    /// Each node has the options that are made for its index, which must say how it finds the others. None runs yet.
+    /// Creates `size` nodes without starting them.
+    ///
+    /// `options` is called with each node's index. Its result must configure how that node finds the others.
     #[must_use]
     pub fn new(size: usize, options: impl Fn(&Cluster, usize) -> Options) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), ports: (0..size).map(|_| Port::claim()).collect() };
@@ -57,7 +61,7 @@ impl Cluster {
         cluster
     }
 
-    /// Three nodes in the guise of one server: see [`Server::service`].
+    /// Starts three nodes and returns the first as a `Server` that represents the cluster. See [`Server::service`].
     pub(super) fn start_as_server(options: &Options, with_victim: bool) -> Server {
         let mut cluster = Cluster::with_node_list(3, options);
         let front = &cluster.nodes[0];
@@ -65,7 +69,7 @@ impl Cluster {
             .env("WK_EXTERNAL_TCPADDR", front.tcp())
             .env("WK_EXTERNAL_WSADDR", format!("ws://{}", front.ws()));
         for node in &mut cluster.nodes {
-            // In front, so that a test's own settings win.
+            // Insert at the front, so that the test's own settings take precedence.
             node.options.env.splice(..0, routes.env.clone());
         }
         cluster.launch();
@@ -77,46 +81,48 @@ impl Cluster {
         front
     }
 
-    /// Where the other nodes reach one.
+    /// Returns the peer address (`host:port`) of the node at `index`.
     #[must_use]
     pub fn peer_addr(&self, index: usize) -> String {
         format!("127.0.0.1:{}", self.ports[index].number())
     }
 
-    /// See [`Self::launch`].
+    /// Calls [`Self::launch`] and returns the cluster.
     #[must_use]
     pub fn launched(mut self) -> Cluster {
         self.launch();
         self
     }
 
-    /// Starts the nodes that do not run, and waits until each sees all nodes ready and all slots led.
+    /// Starts all stopped nodes, and waits until every node reports that all nodes are ready and all slots have a
+    /// leader.
     ///
     /// # Panics
-    /// That does not come about.
+    /// Panics if a node fails to start or the cluster does not become healthy in time.
     pub fn launch(&mut self) {
         for node in &mut self.nodes {
             if !node.is_running() {
-                node.spawn().expect("a process");
+                node.spawn().expect("failed to spawn the server");
             }
         }
-        self.nodes.iter_mut().for_each(|node| node.wait_until_ready().expect("a node that serves"));
+        self.nodes.iter_mut().for_each(|node| node.wait_until_ready().expect("the node did not become ready"));
         self.nodes.iter().for_each(|node| Operator::new(node).wait_until_healthy());
     }
 
-    /// GET /cluster/status at one node.
+    /// Returns the response of `GET /cluster/status` from the node at `index`.
     #[must_use]
     pub fn status(&self, index: usize) -> Value {
         self.operator(index).status()
     }
 
+    /// Returns an admin client for the node at `index`.
     #[must_use]
     pub fn operator(&self, index: usize) -> Operator {
         Operator::new(&self.nodes[index])
     }
 }
 
-/// What an operator does at one node.
+/// A client for the cluster admin routes of one node.
 #[derive(Debug)]
 pub struct Operator {
     node_id: u64,
@@ -135,28 +141,29 @@ impl Operator {
     }
 
     fn status(&self) -> Value {
-        // The API's client has a runtime of its own, which an async test may not drop.
+        // Use another thread, because the API client owns a tokio runtime, which an async test must not drop.
         let get_status = || self.call("GET", "/cluster/status", "").json();
-        std::thread::scope(|scope| scope.spawn(get_status).join().expect("an answer"))
+        std::thread::scope(|scope| scope.spawn(get_status).join().expect("the request thread panicked"))
     }
 
     pub(super) fn wait_until_healthy(&self) {
         wait_for("a healthy cluster", RECOVERY_TIMEOUT, || (self.status()["healthy"] == true).then_some(()));
     }
 
-    /// Waits until this node forwards nothing to a dead one, which would leave the outcome of a write unknown. Not for new leaders.
+    /// Waits until this node no longer routes any slot to the node `dead`. A write forwarded to a dead node would have
+    /// an unknown outcome. Does not wait for new leaders.
     pub(super) fn wait_until_node_down(&self, dead: u64) {
-        wait_for("a death to be noticed", RECOVERY_TIMEOUT, || {
+        wait_for("the node failure to be detected", RECOVERY_TIMEOUT, || {
             self.status()["slots"].as_array()?.iter().all(|slot| slot["leader_id"] != dead).then_some(())
         });
     }
 
-    /// This node leads everything from now on, until it ends.
+    /// Transfers the leadership of all slots to this node, which keeps them until it stops.
     pub fn lead_all_slots(&self) {
         let transfer = |slot: usize| {
             let body = json!({"slot": slot, "node_id": self.node_id}).to_string();
-            // It is refused while the node catches up.
-            wait_for("a slot", RECOVERY_TIMEOUT, || {
+            // Retry, because a transfer is rejected while the node is catching up.
+            wait_for("a slot transfer", RECOVERY_TIMEOUT, || {
                 (self.call("POST", "/cluster/transfer", &body).status == 200).then_some(())
             });
         };

@@ -1,4 +1,5 @@
-//! The books: what was sent and acknowledged on one side, what is stored on the other.
+//! Compares the messages that clients sent with the messages that the server stored. Detects lost, duplicated,
+//! reordered and altered messages.
 
 use super::StoredMessage;
 use std::collections::{HashMap, HashSet};
@@ -7,68 +8,81 @@ use std::fmt;
 /// A message that a client sent.
 #[derive(Clone, Debug)]
 pub struct SentMessage {
+    /// The deduplication key, which identifies the message among those of its sender.
     pub client_msg_no: String,
+    /// The payload as it was sent.
     pub payload: Vec<u8>,
-    /// Message id and seq of the SENDACK that said yes.
+    /// Message id and seq from the successful SENDACK, or `None` if there was none.
     pub ack: Option<(i64, u64)>,
-    /// Refused after all: it may be stored or not, and the client does not send it again.
+    /// Whether the server rejected the message. A rejected message may still be stored, and the client does not resend
+    /// it.
     pub refused: bool,
 }
 
-/// Everything that one user sent to one channel, in the order of sending.
+/// All messages that one user sent to one channel.
 #[derive(Clone, Debug, Default)]
 pub struct SenderLog {
+    /// The sender.
     pub uid: String,
+    /// The messages, in the order in which they were sent.
     pub sent: Vec<SentMessage>,
 }
 
 impl SenderLog {
+    /// Creates an empty log for the sender `uid`.
     #[must_use]
     pub fn new(uid: &str) -> SenderLog {
         SenderLog { uid: uid.to_owned(), sent: Vec::new() }
     }
 
+    /// Returns the number of messages that have a successful SENDACK.
     #[must_use]
     pub fn acked(&self) -> usize {
         self.sent.iter().filter(|s| s.ack.is_some()).count()
     }
 
-    /// Neither acknowledged nor refused yet.
+    /// Returns the number of messages that are neither acknowledged nor rejected.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.sent.iter().filter(|s| s.ack.is_none() && !s.refused).count()
     }
 }
 
-/// What comparing the books found. Each list names the offending messages.
+/// The result of [`compare`]. Each list has one description per violation.
 #[derive(Clone, Debug, Default)]
 pub struct ConsistencyReport {
+    /// Number of messages that the server has stored.
     pub stored: usize,
+    /// Number of messages that have a successful SENDACK.
     pub acked: usize,
-    /// Acknowledged, and not there.
+    /// Messages that were acknowledged but are not stored.
     pub lost: Vec<String>,
-    /// There more than once.
+    /// Messages or message ids that are stored more than once.
     pub duplicated: Vec<String>,
-    /// There, but not in the order in which they were sent.
+    /// Messages that are stored in a different order than they were sent.
     pub reordered: Vec<String>,
-    /// There with another id, seq, sender or content than acknowledged, or sent by nobody.
+    /// Stored messages that were never sent, or whose id, seq or payload differs from the sender's record.
     pub altered: Vec<String>,
-    /// The sequence numbers are not 1, 2, 3 and so on.
+    /// The first position in each channel at which the seqs are not consecutive from 1.
     pub gaps: Vec<String>,
 }
 
 impl ConsistencyReport {
+    /// Returns `true` if no violation was found.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         [&self.lost, &self.duplicated, &self.reordered, &self.altered, &self.gaps].iter().all(|l| l.is_empty())
     }
 
+    /// Asserts that no violation was found.
+    ///
     /// # Panics
-    /// Something is wrong.
+    /// Panics with `context` and the report if there is a violation.
     pub fn assert_clean(&self, context: &str) {
         assert!(self.is_clean(), "{context}: {self}");
     }
 
+    /// Adds the counts and violations of `other`, usually the report of another channel.
     pub fn merge(&mut self, other: ConsistencyReport) {
         self.stored += other.stored;
         self.acked += other.acked;
@@ -85,7 +99,7 @@ impl fmt::Display for ConsistencyReport {
         write!(f, "{} acknowledged, {} stored", self.acked, self.stored)?;
         let lists = [
             ("lost", &self.lost),
-            ("doubled", &self.duplicated),
+            ("duplicated", &self.duplicated),
             ("reordered", &self.reordered),
             ("altered", &self.altered),
             ("gaps", &self.gaps),
@@ -100,13 +114,13 @@ impl fmt::Display for ConsistencyReport {
     }
 }
 
-/// Compares one channel, read from seq 1, with what its users sent.
+/// Compares all stored messages of one channel, starting at seq 1, with the logs of its senders.
 #[must_use]
 pub fn compare(stored: &[StoredMessage], senders: &[&SenderLog]) -> ConsistencyReport {
     let mut report = ConsistencyReport { stored: stored.len(), ..ConsistencyReport::default() };
     for (index, s) in stored.iter().enumerate() {
         if s.seq != index as u64 + 1 {
-            report.gaps.push(format!("place {} holds seq {}", index + 1, s.seq));
+            report.gaps.push(format!("position {} has seq {}", index + 1, s.seq));
             break;
         }
     }
@@ -124,7 +138,7 @@ pub fn compare(stored: &[StoredMessage], senders: &[&SenderLog]) -> ConsistencyR
         check_sender(sender, &by_msg_no, &mut report);
     }
     if known != stored.len() {
-        report.altered.push(format!("{} messages come from users who sent none", stored.len() - known));
+        report.altered.push(format!("{} stored messages have an unknown sender", stored.len() - known));
     }
     report
 }
@@ -146,15 +160,15 @@ fn check_sender(sender: &SenderLog, by_msg_no: &HashMap<&str, &StoredMessage>, r
             report.altered.push(format!("{}: acknowledged as {:?}, stored as {stored:?}", name(), sent.ack));
         }
         if stored.payload != sent.payload {
-            report.altered.push(format!("{}: the content differs", name()));
+            report.altered.push(format!("{}: the payload differs", name()));
         }
         if stored.seq < last {
-            report.reordered.push(format!("{} is at seq {}, an earlier one at {last}", name(), stored.seq));
+            report.reordered.push(format!("{} has seq {}, but an earlier message has seq {last}", name(), stored.seq));
         }
         last = last.max(stored.seq);
     }
     if found != by_msg_no.len() {
-        report.altered.push(format!("{} never sent {} of the messages", sender.uid, by_msg_no.len() - found));
+        report.altered.push(format!("{} did not send {} of the stored messages", sender.uid, by_msg_no.len() - found));
     }
 }
 

@@ -1,4 +1,5 @@
-//! The expected behaviour of a server whose disk fills up, for a simulated and for a real file system.
+//! Checks the behavior of a server whose disk fills up. The tests for a simulated and a real file system share this
+//! code.
 
 use super::{Server, TIMEOUT, wait_for};
 use serde_json::json;
@@ -6,15 +7,16 @@ use std::time::Duration;
 use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login};
 
+/// Reason code of a successful SENDACK.
 pub const SUCCESS: u8 = 1;
 
 const SYSTEM_ERROR: u8 = 15;
 
-/// Reason and seq of the answer.
+/// Sends a message to bob, and returns the reason code and seq of its SENDACK.
 pub fn send_and_wait(client: &mut Connection, msg_no: &str) -> (u8, u64) {
-    client.send("bob", 1, msg_no, b"{}").expect("sent");
+    client.send("bob", 1, msg_no, b"{}").expect("send failed");
     loop {
-        match client.recv(TIMEOUT).expect("a connection").expect("an answer") {
+        match client.recv(TIMEOUT).expect("connection closed").expect("timed out waiting for a response") {
             Event::SendAck(ack) => return (ack.reason.0, ack.message_seq),
             _ => continue,
         }
@@ -22,27 +24,32 @@ pub fn send_and_wait(client: &mut Connection, msg_no: &str) -> (u8, u64) {
 }
 
 fn wait_for_low_space(server: &Server, low: bool) {
-    wait_for("the server to notice", TIMEOUT, || (server.metric("storage_space_low") == u64::from(low)).then_some(()));
+    wait_for("storage_space_low to change", TIMEOUT, || {
+        (server.metric("storage_space_low") == u64::from(low)).then_some(())
+    });
 }
 
-/// A disk becomes full by `fill` and empty by `clear`.
+/// Asserts that `server` rejects writes but serves reads while its disk is full, and then recovers.
+///
+/// `fill` must fill the disk, and `clear` must free the space again. The server is stopped at the end.
 pub fn assert_recovers_from_full_disk(server: &mut Server, fill: &dyn Fn(), clear: &dyn Fn()) {
-    let login = |server: &Server| Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
+    let login = |server: &Server| Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
     let mut client = login(server);
     assert_eq!(send_and_wait(&mut client, "before"), (SUCCESS, 1));
 
     fill();
     wait_for_low_space(server, true);
-    // The gauge moves before the shards are told.
-    wait_for("the shards to know", TIMEOUT, || (send_and_wait(&mut client, "") == (SYSTEM_ERROR, 0)).then_some(()));
+    // The gauge changes before the shards are notified.
+    wait_for("SENDs to be rejected", TIMEOUT, || (send_and_wait(&mut client, "") == (SYSTEM_ERROR, 0)).then_some(()));
     let stored = server.api().person_messages("ann", "bob", 1).len() as u64;
     assert_eq!(send_and_wait(&mut client, "during"), (SYSTEM_ERROR, 0));
-    assert_eq!(send_and_wait(&mut client, "before"), (SUCCESS, 1), "what is stored is found when it is sent again");
+    assert_eq!(send_and_wait(&mut client, "before"), (SUCCESS, 1), "a resend of a stored message must succeed");
     let token = json!({"uid": "ann", "token": "t", "device_flag": 1, "device_level": 0});
     let refused = server.api().post("/user/token", &token);
     assert_eq!((refused.status, refused.json()["msg"].as_str()), (400, Some("the disk is full")));
     assert_eq!(server.api().get("/health").status, 200);
-    // A probe keeps it: its clients have their data nowhere else. It says what is wrong, and what to do.
+    // The node stays ready, because no other node has its clients' data. The response includes the problem and the
+    // remedy.
     let readiness = server.api().get("/readyz");
     assert_eq!((readiness.status, &readiness.json()["ready"]), (200, &json!(true)));
     assert!(
@@ -50,22 +57,25 @@ pub fn assert_recovers_from_full_disk(server: &mut Server, fill: &dyn Fn(), clea
         "{readiness:?}"
     );
     assert!(server.metric("storage_free_bytes") > 0);
-    let mut bob = Connection::connect(&server.tcp(), &Login::new("bob")).expect("logins go on");
+    let mut bob =
+        Connection::connect(&server.tcp(), &Login::new("bob")).expect("logins must work while the disk is full");
     assert_eq!(
         server.api().person_messages("ann", "bob", 1).len() as u64,
         stored,
-        "reads go on, and nothing was added"
+        "reads must work, and no message must have been added"
     );
     assert!(server.is_running());
 
-    // It is told again after a crash, before it serves.
+    // After a crash, the shards must be notified of the full disk before they serve requests.
     server.restart();
     let mut client = login(server);
     assert_eq!(send_and_wait(&mut client, "during"), (SYSTEM_ERROR, 0));
 
     clear();
     wait_for_low_space(server, false);
-    wait_for("the shards to know", TIMEOUT, || (send_and_wait(&mut client, "during").0 == SUCCESS).then_some(()));
+    wait_for("SENDs to be accepted again", TIMEOUT, || {
+        (send_and_wait(&mut client, "during").0 == SUCCESS).then_some(())
+    });
     assert_eq!(server.api().get("/readyz").json(), json!({"ready": true}));
     assert_eq!(send_and_wait(&mut client, "after"), (SUCCESS, stored + 2));
     let names: Vec<String> =

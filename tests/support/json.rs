@@ -1,4 +1,4 @@
-//! A JSON-RPC client over WebSocket that says what the Easy SDK says, to the byte (wire-protocol section 9).
+//! A JSON-RPC client over WebSocket that sends exactly the same bytes as the Easy SDK (wire-protocol section 9).
 
 use bytes::{Bytes, BytesMut};
 use std::io::{self, ErrorKind};
@@ -11,17 +11,17 @@ use wukong_proto::{ConnAck, Connect, RecvAck, Send};
 
 const CONNECT_TIMEOUT: Duration = super::TIMEOUT;
 
-/// A JSON-RPC connection.
+/// A blocking JSON-RPC connection over WebSocket.
 pub struct JsonClient {
     socket: WebSocket<TcpStream>,
     last_id: u64,
 }
 
 impl JsonClient {
-    /// Opens a WebSocket to `addr` (`host:port`) and says nothing yet.
+    /// Opens a WebSocket to `addr` (`host:port`) without logging in.
     ///
     /// # Errors
-    /// There is no server, or it does not speak WebSocket.
+    /// Fails if the server is unreachable or the WebSocket handshake fails.
     pub fn open(addr: &str) -> Result<JsonClient, ConnectError> {
         let stream = TcpStream::connect(addr).map_err(ConnectError::Unreachable)?;
         stream.set_nodelay(true).map_err(ConnectError::Unreachable)?;
@@ -30,13 +30,13 @@ impl JsonClient {
         Ok(JsonClient { socket, last_id: 0 })
     }
 
-    /// Opens a WebSocket, logs in and waits for the result.
+    /// Opens a WebSocket, logs in, and waits for the result.
     ///
     /// # Errors
-    /// There is no server, or it says no.
+    /// Fails if the server is unreachable, rejects the login, closes the connection or does not respond in time.
     ///
     /// # Panics
-    /// It answers something else.
+    /// Panics if the first reply is not the response to the login.
     pub fn connect(addr: &str, login: &Login) -> Result<(JsonClient, ConnAck), ConnectError> {
         let mut client = JsonClient::open(addr)?;
         let connect = Connect {
@@ -56,14 +56,14 @@ impl JsonClient {
             }
             Ok(None) => Err(ConnectError::TimedOut),
             Err(_) => Err(ConnectError::ClosedWithoutResponse),
-            Ok(Some(other)) => panic!("no answer to a login: {other:?}"),
+            Ok(Some(other)) => panic!("unexpected reply to the login: {other:?}"),
         }
     }
 
-    /// Sends a message and returns the id that its result will have.
+    /// Sends a message and returns the request id, which the reply will carry.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the connection is closed.
     pub fn send(&mut self, message: &OutgoingMessage<'_>) -> io::Result<Text> {
         let send = Send {
             flags: message.flags,
@@ -76,18 +76,18 @@ impl JsonClient {
         self.request(|id, out| jsonrpc::put_send(id, &send, out))
     }
 
-    /// Asks for a [`Said::Pong`] and returns the id that it will have.
+    /// Sends a ping and returns the request id, which the [`ReplyBody::Pong`] will carry.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the connection is closed.
     pub fn ping(&mut self) -> io::Result<Text> {
         self.request(jsonrpc::put_ping)
     }
 
-    /// Tells the server that a message arrived; without it the server sends it again.
+    /// Acknowledges a received message, so that the server does not resend it.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the connection is closed.
     pub fn recv_ack(&mut self, recv: &Recv) -> io::Result<()> {
         let flags = recv.flags.without(Flags::DUP);
         let mut out = BytesMut::new();
@@ -95,44 +95,44 @@ impl JsonClient {
         self.write_text(&out)
     }
 
-    /// Writes one text message, whatever it holds.
+    /// Writes `text` as one WebSocket text message. It does not have to be valid JSON-RPC.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the connection is closed.
     ///
     /// # Panics
-    /// It is not UTF-8.
+    /// Panics if `text` is not UTF-8.
     pub fn write_text(&mut self, text: &[u8]) -> io::Result<()> {
-        let text = std::str::from_utf8(text).expect("UTF-8");
+        let text = std::str::from_utf8(text).expect("invalid UTF-8");
         self.socket.send(Message::text(text)).map_err(io::Error::other)
     }
 
-    /// What the server says next; none if nothing came within `most`.
+    /// Returns the next reply, or `None` if none arrives within `timeout`.
     ///
     /// # Errors
-    /// The connection is gone, or what came is no document of a server.
+    /// Fails if the connection is closed or the message is not a valid reply.
     pub fn recv(&mut self, timeout: Duration) -> io::Result<Option<Reply>> {
         let document = self.recv_text(timeout)?;
         let invalid_data = |fault: jsonrpc::ErrorKind| io::Error::new(ErrorKind::InvalidData, fault.to_string());
         document.map(|d| jsonrpc::parse_reply(&d)).transpose().map_err(invalid_data)
     }
 
-    /// The next text message as it is; none if nothing came within `most`.
+    /// Returns the next text message unparsed, or `None` if none arrives within `timeout`.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the connection is closed.
     ///
     /// # Panics
-    /// The server sends a binary message.
+    /// Panics if the server sends a binary message.
     pub fn recv_text(&mut self, timeout: Duration) -> io::Result<Option<Bytes>> {
         let deadline = Instant::now() + timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
-            // Zero would mean for ever.
+            // `set_read_timeout` does not accept a zero duration.
             self.socket.get_ref().set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
             match self.socket.read() {
                 Ok(Message::Text(text)) => return Ok(Some(text.into())),
-                Ok(Message::Binary(bytes)) => panic!("a binary message: {bytes:?}"),
+                Ok(Message::Binary(bytes)) => panic!("unexpected binary message: {bytes:?}"),
                 Ok(_) => {}
                 Err(Error::Io(e)) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                     if remaining.is_zero() {
@@ -144,7 +144,7 @@ impl JsonClient {
         }
     }
 
-    /// Writes a request with an id of its own.
+    /// Encodes a request with a new id, sends it, and returns the id.
     fn request(&mut self, write: impl FnOnce(&Text, &mut BytesMut)) -> io::Result<Text> {
         self.last_id += 1;
         let id = Text::from(format!("\"{}\"", self.last_id));

@@ -1,4 +1,5 @@
-//! A server of one's own for each test, what to say to it, and the books that tell whether it kept its promises.
+//! Test helpers that start real servers, send requests to them, and check the stored messages against the acknowledged
+//! ones.
 
 pub mod api;
 pub mod backup;
@@ -31,34 +32,35 @@ pub use victim::Victim;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The deadline for something that must happen. It only turns a hang into a failure, so it is far above what a busy
-/// machine needs.
+/// Default timeout for an event that must happen. It only turns a hang into a failure, so it is much longer than a busy
+/// host needs.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until `holds` returns true.
+/// Waits until `condition` returns true. `description` names the awaited event in the panic message.
 ///
 /// # Panics
-/// It does not within [`TIMEOUT`].
+/// Panics if the condition is not met within [`TIMEOUT`].
 pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     wait_for(description, TIMEOUT, || condition().then_some(()));
 }
 
-/// Looks every 20 ms whether `found` gives something.
+/// Calls `poll` every 20 ms until it returns `Some`, and returns that value. `description` names the awaited event in
+/// the panic message.
 ///
 /// # Panics
-/// It does not within `most`.
+/// Panics if `timeout` expires first.
 pub fn wait_for<T>(description: &str, timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + timeout;
     loop {
         if let Some(value) = poll() {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited {timeout:?} for {description}");
+        assert!(Instant::now() < deadline, "timed out after {timeout:?} waiting for {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Sets a flag when it is dropped. It stops scoped threads also when the test panics, which would otherwise hang.
+/// Sets a flag on drop. Use it to stop scoped threads even if the test panics, because the scope would otherwise hang.
 pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -67,10 +69,10 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Runs `check` for all cases at once, for cases that mostly wait.
+/// Runs `check` for each case in its own thread. Intended for cases that spend most of their time waiting.
 ///
 /// # Panics
-/// A case panics.
+/// Panics if any case panics.
 pub fn run_in_parallel<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
     std::thread::scope(|scope| {
         for (case, check) in cases.into_iter().map(|case| (case, &check)) {

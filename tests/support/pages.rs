@@ -2,17 +2,17 @@
 
 use super::{Options, Server};
 
-/// A server with the chat page, on a port that it chooses.
+/// Returns options that enable the chat page on a free port.
 pub fn with_demo() -> Options {
     Options::default().env("WK_DEMO_ON", "true").env("WK_DEMO_ADDR", "127.0.0.1:0")
 }
 
-/// A server with the console, on a port that it chooses.
+/// Returns options that enable the console on a free port.
 pub fn with_console() -> Options {
     Options::default().arg("--manager-on").arg("--manager-addr=127.0.0.1:0")
 }
 
-/// The address of the chat page; `None` if it is not served.
+/// Returns the address of the chat page, or `None` if the server does not serve it.
 pub fn demo_addr(server: &Server) -> Option<String> {
     server.ready_info()["demo"].as_str().map(str::to_owned)
 }

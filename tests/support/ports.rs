@@ -1,8 +1,8 @@
-//! Ports that a server can be started on again and again: nobody else gets them meanwhile.
+//! Reserves TCP ports for a test, so that a server can restart on the same ports without another test taking them.
 //!
-//! A bound socket would not do: the server shares its ports among threads (SO_REUSEPORT), so two servers could end up on
-//! one port without noticing. Ports are claimed by a lock on a file instead, below the range from which the system takes
-//! the ports of outgoing connections.
+//! A port is claimed by locking a file. Binding a socket would not be enough: the server uses `SO_REUSEPORT`, so two
+//! servers could share a port without an error. The ports are below the system's ephemeral range, so outgoing
+//! connections do not use them.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +12,7 @@ use std::os::fd::OwnedFd;
 const PORT_MIN: u16 = 20_000;
 const PORT_MAX: u16 = 31_999;
 
-/// A claimed port of 127.0.0.1.
+/// A port of 127.0.0.1 that is reserved until this value is dropped.
 #[derive(Debug)]
 pub struct Port {
     number: u16,
@@ -20,10 +20,10 @@ pub struct Port {
 }
 
 impl Port {
-    /// A port that nothing listens on and no other test has.
+    /// Reserves a port that has no listener and that no other test has claimed.
     ///
     /// # Panics
-    /// There is none left, or the files that claim them cannot be made.
+    /// Panics if no port is free or the lock files cannot be created.
     #[must_use]
     pub fn claim() -> Port {
         let folder = std::env::temp_dir().join("wukongim-test-ports");
@@ -43,30 +43,34 @@ impl Port {
         panic!("no free port between {PORT_MIN} and {PORT_MAX}");
     }
 
+    /// Returns the TCP port number.
     #[must_use]
     pub fn number(&self) -> u16 {
         self.number
     }
 }
 
-/// Listens at a port of 127.0.0.1, which can be bound again as soon as this is dropped.
+/// A listener on 127.0.0.1 whose port can be bound again as soon as the listener is dropped.
 ///
-/// Closing would not do. While another thread starts a process, that process holds a copy of every socket, and the copy goes on listening.
+/// Dropping shuts the socket down. Closing it would not be enough: a child process that another thread is spawning
+/// briefly holds a copy of every socket, and that copy keeps listening.
 #[derive(Debug)]
 pub struct Listener(TcpStream);
 
 impl Listener {
+    /// Listens on `port` of 127.0.0.1.
+    ///
     /// # Errors
-    /// The port is taken.
+    /// Fails if the port is in use.
     pub fn bind(port: u16) -> io::Result<Listener> {
-        // Only a stream has `shutdown`.
+        // Store the socket as a `TcpStream`, because `TcpListener` has no `shutdown` method.
         Ok(Listener(OwnedFd::from(TcpListener::bind((Ipv4Addr::LOCALHOST, port))?).into()))
     }
 
-    /// A handle to accept with.
+    /// Returns a duplicate of the socket for accepting connections.
     ///
     /// # Errors
-    /// Too many files are open.
+    /// Fails if too many files are open.
     pub fn handle(&self) -> io::Result<TcpListener> {
         Ok(OwnedFd::from(self.0.try_clone()?).into())
     }
@@ -78,15 +82,19 @@ impl Drop for Listener {
     }
 }
 
-/// What one server listens on.
+/// The ports of one server.
 #[derive(Debug)]
 pub struct Ports {
+    /// Port for TCP clients.
     pub tcp: Port,
+    /// Port for WebSocket clients.
     pub ws: Port,
+    /// Port of the HTTP API.
     pub http: Port,
 }
 
 impl Ports {
+    /// Reserves three ports with [`Port::claim`].
     #[must_use]
     pub fn claim() -> Ports {
         Ports { tcp: Port::claim(), ws: Port::claim(), http: Port::claim() }

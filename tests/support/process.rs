@@ -1,20 +1,20 @@
-//! Child processes, and the limits of the test process itself.
+//! Helpers for child processes and for the resource limits of the test process.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
 use std::process::{Command, Output};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
-/// The standard output of a process, followed by its standard error.
+/// Returns the standard output of a process, followed by its standard error.
 #[must_use]
 pub fn combined_output(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
-/// Checks a prerequisite of a test by running `command`, a program and its arguments.
+/// Checks a prerequisite of a test by running `command`, which is a program and its arguments.
 ///
 /// # Panics
-/// The command does not start or fails. The message ends with `remedy`.
+/// Panics if the command cannot be started or fails. The message ends with `remedy`.
 pub fn require(command: &[&str], remedy: &str) {
     let failure = match Command::new(command[0]).args(&command[1..]).output() {
         Ok(out) if out.status.success() => return,
@@ -24,7 +24,7 @@ pub fn require(command: &[&str], remedy: &str) {
     panic!("missing prerequisite: `{}` failed ({}): {remedy}", command.join(" "), failure.trim());
 }
 
-/// Whether the process exists and is not a zombie.
+/// Returns `true` if the process exists and is not a zombie.
 #[must_use]
 pub fn is_alive(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -32,17 +32,19 @@ pub fn is_alive(pid: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, fields)| !fields.starts_with('Z'))
 }
 
-/// Raises the soft limit on open files to the hard limit. The tests share one process, and the usual 1,024 are too few.
+/// Raises the soft limit on open files to the hard limit. The tests share one process, and the usual limit of 1,024 is
+/// too low.
 pub(super) fn raise_open_file_limit() {
     static RAISED: Once = Once::new();
     RAISED.call_once(|| {
         let hard = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: hard, maximum: hard }).expect("the hard limit is allowed");
+        setrlimit(Resource::Nofile, Rlimit { current: hard, maximum: hard })
+            .expect("failed to raise the open file limit");
     });
 }
 
-/// A test that opens more than 500 sockets holds this lock, so that a hard limit of 4,096 files is enough for the
-/// process.
+/// Takes the lock that a test must hold while it has more than 500 sockets open. This keeps the test process within a
+/// hard limit of 4,096 files.
 pub fn lock_many_sockets() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)

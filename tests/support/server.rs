@@ -1,4 +1,4 @@
-//! The real server as a child process.
+//! Runs the real server as a child process, with its own ports and temporary directory.
 
 use super::cluster::Operator;
 use super::ports::Port;
@@ -12,24 +12,27 @@ use std::time::{Duration, Instant};
 
 const LOG_TAIL_BYTES: usize = 6_000;
 
-/// How to start a server, beyond what every test wants.
+/// Settings for starting a server, in addition to the defaults from [`configure`].
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// More arguments of `wukongim run`.
+    /// Extra arguments for `wukongim run`.
     pub args: Vec<OsString>,
-    /// More environment.
+    /// Extra environment variables. A later entry overrides an earlier one.
     pub env: Vec<(String, OsString)>,
-    /// What to run the server under: a program and its own arguments, the server's command line follows.
+    /// A program and its arguments, such as `strace`, to put before the server's command line. Empty runs the server
+    /// directly.
     pub wrapper: Vec<OsString>,
 }
 
 impl Options {
+    /// Appends a command line argument.
     #[must_use]
     pub fn arg(mut self, arg: impl Into<OsString>) -> Options {
         self.args.push(arg.into());
         self
     }
 
+    /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: impl Into<OsString>) -> Options {
         self.env.push((name.to_owned(), value.into()));
@@ -47,7 +50,7 @@ impl Options {
     }
 }
 
-/// What [`Server::service`] starts.
+/// The deployment that [`Server::service`] starts, selected by `WUKONGIM_TEST_NODES`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Standalone,
@@ -61,28 +64,28 @@ impl Mode {
             Err(_) | Ok("1") => Mode::Standalone,
             Ok("3") => Mode::Cluster,
             Ok("3+kill") => Mode::ClusterWithKill,
-            Ok(other) => panic!("WUKONGIM_TEST_NODES={other}: give 1, 3 or 3+kill"),
+            Ok(other) => panic!("invalid WUKONGIM_TEST_NODES={other}: expected 1, 3 or 3+kill"),
         }
     }
 }
 
-/// A server on ports and in a data directory of its own. Ends with its owner.
+/// A server with its own ports and data directory. The process is killed on drop.
 #[derive(Debug)]
 pub struct Server {
     dir: TempDir,
     ports: Ports,
-    /// Those of its next start.
+    /// The options for the next start.
     pub options: Options,
     child: Option<Child>,
     pid: u32,
-    /// The rest of its cluster, if it stands for one.
+    /// The other nodes, if this server represents a cluster (see [`Server::service`]).
     pub(super) others: Option<Cluster>,
-    /// The node of that cluster which dies during the test.
+    /// The cluster node that is killed during the test, if there is one.
     pub victim: Victim,
 }
 
 impl Server {
-    /// One that does not run yet.
+    /// Creates a server without starting it.
     #[must_use]
     pub fn new(options: Options) -> Server {
         process::raise_open_file_limit();
@@ -97,10 +100,10 @@ impl Server {
         }
     }
 
-    /// Starts a server and waits until it says that it serves.
+    /// Starts a server and waits until it is ready.
     ///
     /// # Panics
-    /// It does not within [`TIMEOUT`]; what it printed is printed.
+    /// Panics with the end of the server's log if the server exits or is not ready within [`TIMEOUT`].
     #[must_use]
     pub fn start(options: Options) -> Server {
         let mut server = Server::new(options);
@@ -108,12 +111,13 @@ impl Server {
         server
     }
 
-    /// Like [`Self::start`], for tests that hold for a cluster too. With `WUKONGIM_TEST_NODES=3` it is the first of three nodes: clients
-    /// connect to it and signals hit it, while [`Self::http`] and [`Self::api`] are those of the second. With `3+kill` the third is a
-    /// [`Victim`].
+    /// Like [`Self::start`], for tests that must also pass against a cluster.
+    ///
+    /// With `WUKONGIM_TEST_NODES=3`, the result is the first of three nodes. Clients and signals go to that node, but
+    /// [`Self::http`] and [`Self::api`] use the second node. With `3+kill`, the third node is a [`Victim`].
     ///
     /// # Panics
-    /// It does not come up, or the variable has another value.
+    /// Panics if a node fails to start or `WUKONGIM_TEST_NODES` is invalid.
     #[must_use]
     pub fn service(options: Options) -> Server {
         match Mode::from_env() {
@@ -122,7 +126,9 @@ impl Server {
         }
     }
 
-    /// The same for a test that ends the node of its clients. That one leads all slots, and no other dies.
+    /// Like [`Self::service`], for a test that stops the node to which its clients connect.
+    ///
+    /// In a cluster, that node leads all slots, and there is no [`Victim`].
     #[must_use]
     pub fn service_to_kill(options: Options) -> Server {
         if Mode::from_env() == Mode::Standalone {
@@ -133,37 +139,37 @@ impl Server {
         front
     }
 
-    /// Starts it again on the same ports and data.
+    /// Starts the server on its existing ports and data directory, and waits until it is ready.
     ///
     /// # Panics
-    /// It still runs, or does not come up.
+    /// Panics if the server is already running or fails to start.
     pub fn launch(&mut self) {
         if let Err(reason) = self.try_launch() {
             panic!("{reason}\n{}", self.log_tail());
         }
     }
 
-    /// The same, telling why it does not come up.
+    /// Like [`Self::launch`], but returns an error if the server fails to start.
     ///
     /// # Errors
-    /// It ended, or is not ready within [`TIMEOUT`].
+    /// Fails if the server exits or is not ready within [`TIMEOUT`].
     ///
     /// # Panics
-    /// It still runs.
+    /// Panics if the server is already running.
     pub fn try_launch(&mut self) -> Result<(), String> {
         self.spawn()?;
         self.wait_until_ready()
     }
 
-    /// Starts it and waits for nothing.
+    /// Starts the process without waiting until it is ready.
     ///
     /// # Errors
-    /// There is no such program.
+    /// Fails if the program cannot be executed.
     ///
     /// # Panics
-    /// It still runs.
+    /// Panics if the server is already running.
     pub fn spawn(&mut self) -> Result<(), String> {
-        assert!(self.child.is_none(), "the server still runs");
+        assert!(self.child.is_none(), "the server is already running");
         let _ = fs::remove_file(self.ready_file());
         let mut command = self.command();
         self.child = Some(command.spawn().map_err(|e| format!("cannot start {command:?}: {e}"))?);
@@ -171,36 +177,36 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until it says that it serves.
+    /// Waits until the server has written its ready file.
     ///
     /// # Errors
-    /// It ended, or is not ready within [`TIMEOUT`].
+    /// Fails if the server exits or is not ready within [`TIMEOUT`].
     ///
     /// # Panics
-    /// It was not started.
+    /// Panics if the server was not started.
     pub fn wait_until_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         while !self.ready_file().exists() {
-            let child = self.child.as_mut().expect("just started");
+            let child = self.child.as_mut().expect("the server was not started");
             if let Ok(Some(status)) = child.try_wait() {
                 self.child = None;
-                return Err(format!("the server ended before it was ready: {status}"));
+                return Err(format!("the server exited before it was ready: {status}"));
             }
             if Instant::now() > deadline {
                 return Err(format!("the server is not ready after {TIMEOUT:?}"));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        // Run under another program, the server is not our own child.
+        // Take the pid from the ready file, because with a wrapper the server may not be the direct child.
         let content = fs::read_to_string(self.ready_file()).unwrap_or_default();
         let content: serde_json::Value = serde_json::from_str(&content).unwrap_or_default();
         let pid = content["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
-        self.pid = pid.ok_or_else(|| format!("the ready file names no pid: {content}"))?;
+        self.pid = pid.ok_or_else(|| format!("the ready file has no pid: {content}"))?;
         Ok(())
     }
 
     fn command(&self) -> Command {
-        let log = File::options().create(true).append(true).open(self.log_file()).expect("a log file");
+        let log = File::options().create(true).append(true).open(self.log_file()).expect("failed to open the log file");
         let run = [OsString::from("run"), "--ready-file".into(), self.ready_file().into()];
         let line: Vec<OsString> = self
             .options
@@ -215,11 +221,11 @@ impl Server {
         command.args(&line[1..]);
         configure(&mut command, self.dir.path(), &self.ports);
         command.envs(self.options.env.iter().cloned());
-        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
+        command.stdin(Stdio::null()).stdout(log.try_clone().expect("failed to clone the log file handle")).stderr(log);
         command
     }
 
-    /// Ends it at once, as a crash of the process would. The page cache survives that.
+    /// Kills the server with SIGKILL to simulate a process crash. Unsynced data survives in the page cache.
     pub fn kill9(&mut self) {
         if let Some(mut child) = self.child.take() {
             signal(self.pid, Signal::KILL);
@@ -228,104 +234,110 @@ impl Server {
         }
     }
 
-    /// Sends it a signal, and waits for nothing.
+    /// Sends a signal to the server without waiting for its effect.
     ///
     /// # Panics
-    /// It does not run.
+    /// Panics if the server is not running.
     pub fn signal(&mut self, which: Signal) {
-        assert!(self.is_running(), "the server has ended");
+        assert!(self.is_running(), "the server is not running");
         signal(self.pid, which);
     }
 
-    /// Asks it to stop and waits.
+    /// Sends SIGTERM and waits for the server to exit.
     ///
     /// # Panics
-    /// It does not stop within [`TIMEOUT`].
+    /// Panics if the server does not exit within [`TIMEOUT`].
     pub fn sigterm(&mut self) -> ExitStatus {
         signal(self.pid, Signal::TERM);
         self.wait_exit()
     }
 
-    /// Waits until it ends of its own accord.
+    /// Waits for the server to exit, without sending a signal.
     ///
     /// # Panics
-    /// It does not end within [`TIMEOUT`].
+    /// Panics if the server was not started or does not exit within [`TIMEOUT`].
     pub fn wait_exit(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("the server runs");
+        let mut child = self.child.take().expect("the server is not running");
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some(status) = child.try_wait().expect("a child of ours") {
+            if let Some(status) = child.try_wait().expect("failed to poll the process") {
                 return status;
             }
             if Instant::now() > deadline {
                 let _ = child.kill();
                 let _ = child.wait();
-                panic!("the server does not end within {TIMEOUT:?}\n{}", self.log_tail());
+                panic!("the server did not exit within {TIMEOUT:?}\n{}", self.log_tail());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// kill -9, then a new start.
+    /// Kills the server with SIGKILL and starts it again.
     pub fn restart(&mut self) {
         self.kill9();
         self.launch();
     }
 
-    /// Whether the process still runs.
+    /// Returns `true` if the process is running.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|c| matches!(c.try_wait(), Ok(None)))
     }
 
-    /// Whether it should run.
+    /// Returns `true` if the test has started the server and not stopped it. The process may have exited by itself.
     pub(super) fn is_started(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Whether it stands for three nodes.
+    /// Returns `true` if this server represents a cluster (see [`Self::service`]).
     #[must_use]
     pub fn is_cluster(&self) -> bool {
         self.others.is_some()
     }
 
-    /// The one that its environment gives it, or the default.
+    /// Returns the node id from `WK_CLUSTER_NODEID` in the options, or the default of 1001.
     #[must_use]
     pub fn node_id(&self) -> u64 {
         self.options.env_var("WK_CLUSTER_NODEID").and_then(|id| id.parse().ok()).unwrap_or(1001)
     }
 
-    /// Of the server itself, whatever it runs under.
+    /// Returns the pid of the server itself, not that of its wrapper.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
+    /// Returns the address (`host:port`) for TCP clients.
     #[must_use]
     pub fn tcp(&self) -> String {
         address(&self.ports.tcp)
     }
 
+    /// Returns the address (`host:port`) for WebSocket clients.
     #[must_use]
     pub fn ws(&self) -> String {
         address(&self.ports.ws)
     }
 
+    /// Returns the address (`host:port`) of the HTTP API. If this server represents a cluster, it is that of the second
+    /// node.
     #[must_use]
     pub fn http(&self) -> String {
         self.others.as_ref().map_or(self, |others| &others.nodes[0]).own_http()
     }
 
-    /// That of this very node, also if it stands for a cluster.
+    /// Returns the address of this node's own HTTP API, even if this server represents a cluster.
     #[must_use]
     pub fn own_http(&self) -> String {
         address(&self.ports.http)
     }
 
+    /// Returns the ports that are reserved for this server.
     #[must_use]
     pub fn ports(&self) -> &Ports {
         &self.ports
     }
 
+    /// Returns a client for the HTTP API at [`Self::http`].
     #[must_use]
     pub fn api(&self) -> Api {
         let mut api = Api::new(&self.http());
@@ -333,32 +345,36 @@ impl Server {
         api
     }
 
-    /// The folder that holds everything of this server.
+    /// Returns the temporary directory that contains the server's data directory, log and ready file.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
+    /// Returns the data directory that [`configure`] sets, which is inside [`Self::dir`].
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         data_dir(self.dir.path())
     }
 
+    /// Returns the path of the file that the server writes when it is ready.
     #[must_use]
     pub fn ready_file(&self) -> PathBuf {
         self.dir.path().join("ready")
     }
 
-    /// The content of the ready file: the addresses and the pid of the server.
+    /// Returns the content of the ready file: the server's addresses and pid.
     ///
     /// # Panics
-    /// The server is not ready.
+    /// Panics if the server is not ready.
     #[must_use]
     pub fn ready_info(&self) -> serde_json::Value {
-        serde_json::from_slice(&fs::read(self.ready_file()).expect("a ready file")).expect("JSON")
+        serde_json::from_slice(&fs::read(self.ready_file()).expect("failed to read the ready file"))
+            .expect("invalid JSON")
     }
 
-    /// The page `/metrics`, with all shards in it. The server omits a shard that does not respond within a second.
+    /// Returns a `/metrics` page that includes all shards. Retries, because the server omits a shard that does not
+    /// respond within a second.
     #[must_use]
     pub fn metrics(&self) -> String {
         // The histograms are present only if every shard responded.
@@ -366,10 +382,10 @@ impl Server {
         wait_for("the metrics of all shards", TIMEOUT, || Some(self.api().get("/metrics").body).filter(is_complete))
     }
 
-    /// The metric `wukongim_NAME`, summed over all label sets unless `name` includes labels.
+    /// Returns the value of the metric `wukongim_<name>`, summed over all label sets unless `name` includes labels.
     ///
     /// # Panics
-    /// There is no such metric.
+    /// Panics if the metric does not exist.
     #[must_use]
     pub fn metric(&self, name: &str) -> u64 {
         let (page, name) = (self.metrics(), format!("wukongim_{name}"));
@@ -378,26 +394,28 @@ impl Server {
         values.reduce(|a, b| a + b).unwrap_or_else(|| panic!("no {name} in {page}")) as u64
     }
 
-    /// The number of file descriptors that the server has open.
+    /// Returns the number of file descriptors that the server has open.
     ///
     /// # Panics
-    /// The server does not run.
+    /// Panics if the server is not running.
     #[must_use]
     pub fn open_files(&self) -> usize {
-        fs::read_dir(format!("/proc/{}/fd", self.pid)).expect("the server runs").count()
+        fs::read_dir(format!("/proc/{}/fd", self.pid)).expect("the server is not running").count()
     }
 
-    /// Checks that the server closed no connection merely because its login was overdue. With this a test can tell a
-    /// prompt close from that timeout without measuring time. The server must run with `WK_LOG=debug`.
+    /// Asserts that the server closed no connection because of a login timeout.
+    ///
+    /// This lets a test distinguish an immediate close from that timeout without measuring time. The server must run
+    /// with `WK_LOG=debug`.
     ///
     /// # Panics
-    /// A login timed out, or the log does not show why connections were closed.
+    /// Panics if a login timed out, or if the log does not show why connections were closed.
     pub fn assert_no_login_timed_out(&self) {
         let timed_out =
             ["proxy_headers_timed_out_total", "websocket_handshakes_timed_out_total"].map(|name| self.metric(name));
-        assert_eq!(timed_out, [0, 0], "connections closed before their first frame");
+        assert_eq!(timed_out, [0, 0], "connections timed out before their first frame");
         let log = self.log();
-        assert!(log.contains("Closed { conn: "), "the log names no reason for a close: set WK_LOG=debug");
+        assert!(log.contains("Closed { conn: "), "the log contains no close reasons: set WK_LOG=debug");
         let is_timeout = |line: &&str| line.contains("FirstFrameTimeout") || line.contains("AuthTimeout");
         assert_eq!(log.lines().find(is_timeout), None);
     }
@@ -411,24 +429,25 @@ impl Server {
         self.dir.path().join("server.log")
     }
 
-    /// All that the server printed.
+    /// Returns the stdout and stderr of all runs of this server.
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log_file()).unwrap_or_default()).into_owned()
     }
 
-    /// The same of all nodes that it stands for.
+    /// Returns the concatenated logs of all nodes that this server represents.
     #[must_use]
     pub fn logs(&self) -> String {
         let others = self.others.iter().flat_map(|others| &others.nodes);
         others.chain([self]).map(Server::log).chain([self.victim.log()]).collect()
     }
 
+    /// Returns about the last 6,000 bytes of the log, formatted for a failure message.
     #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();
         let from = (log.len().saturating_sub(LOG_TAIL_BYTES)..).find(|at| log.is_char_boundary(*at)).unwrap_or(0);
-        format!("--- the end of what the server printed:\n{}\n---", &log[from..])
+        format!("--- end of the server log:\n{}\n---", &log[from..])
     }
 }
 
@@ -441,7 +460,9 @@ impl Drop for Server {
     }
 }
 
-/// Tells a server by its environment where to be, and hides what was meant for another one.
+/// Sets the environment variables that point a server at `dir` and `ports`, and disables the console and the chat page.
+///
+/// Removes any `WK_*` variables that the command would inherit from the test process.
 pub fn configure(command: &mut Command, dir: &Path, ports: &Ports) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("WK_") {

@@ -1,32 +1,39 @@
-//! Parses the output of strace, and checks that a sync of the write-ahead log lies between each SEND and its SENDACK.
+//! Parses strace output, and checks that the write-ahead log (WAL) is synced between each SEND and its SENDACK.
 
 use std::collections::HashMap;
 
-/// The end of the name of a database's log, as strace writes it with `-xx`.
+/// The end of a WAL file's path (`.log>`), as `strace -yy -xx` prints it.
 const WAL_SUFFIX: &str = r"\x2e\x6c\x6f\x67>";
 
-/// A system call that strace saw, in two moments: when it began and when it was done.
+/// The start or the end of a relevant system call in a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TraceEvent {
-    /// A client's SEND was read: its first byte is of that type.
+    /// A read from a client socket returned data that starts with a SEND frame.
     ReadSend,
+    /// The thread with this id started a sync of the WAL.
     SyncStarted(u32),
+    /// The thread with this id successfully completed a sync of the WAL.
     SyncDone(u32),
-    /// A SENDACK is about to be written.
+    /// A write of a SENDACK to a client socket started.
     WriteAck,
 }
 
+/// The result of [`check_order`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct OrderReport {
+    /// Number of SENDACKs in the trace.
     pub acks: usize,
+    /// Number of completed syncs that started after the most recent SEND was read.
     pub synced: usize,
+    /// Positions, counted from 1, of the SENDACKs that were written before a sync completed.
     pub early: Vec<usize>,
 }
 
-/// The calls of one line: name, the text behind it, and whether it begins, ends, or both.
+/// One line of a trace. It contains the start of a system call, its end, or both.
 struct TraceLine<'a> {
     pid: u32,
     name: &'a str,
+    /// The text after the name of the system call.
     rest: &'a str,
     starts: bool,
     ends: bool,
@@ -44,11 +51,13 @@ fn parse_line(line: &str) -> Option<TraceLine<'_>> {
     Some(TraceLine { pid, name, rest, starts: true, ends: !rest.ends_with("<unfinished ...>") })
 }
 
-/// What matters of a trace (`strace -f -yy -xx`), in the order in which it happened. `tcp` is the server's address as it
-/// stands in the names of its sockets; only databases' logs count as synced.
+/// Extracts the events from the output of `strace -f -yy -xx`, in order.
+///
+/// `tcp` is the server's address as it appears in the names of its sockets. Syncs of files other than the WAL are
+/// ignored.
 pub fn parse_events(trace: &str, tcp: &str) -> Vec<TraceEvent> {
     let mut events = Vec::new();
-    // A call that another thread's line interrupted; what was known when it began.
+    // For each thread, the first part of a call that a line of another thread interrupted.
     let mut unfinished: HashMap<u32, String> = HashMap::new();
     for line in trace.lines().filter_map(parse_line) {
         let head = if line.starts { line.rest.to_owned() } else { unfinished.remove(&line.pid).unwrap_or_default() };
@@ -79,13 +88,15 @@ pub fn parse_events(trace: &str, tcp: &str) -> Vec<TraceEvent> {
     events
 }
 
-/// Messages go one by one, so each SENDACK belongs to the SEND read last.
+/// Finds the SENDACKs that were written before their SEND was synced.
+///
+/// The client must send one message at a time, so that each SENDACK belongs to the most recent SEND.
 pub fn check_order(events: &[TraceEvent]) -> OrderReport {
     let (mut order, mut running, mut safe) = (OrderReport::default(), Vec::new(), false);
     for event in events {
         match event {
             TraceEvent::ReadSend => (running, safe) = (Vec::new(), false),
-            // One that ran already when the SEND was read may not hold it.
+            // Count only syncs that start after the SEND was read. An earlier sync may not include the message.
             TraceEvent::SyncStarted(pid) => running.push(*pid),
             TraceEvent::SyncDone(pid) if running.contains(pid) => {
                 safe = true;
@@ -118,9 +129,9 @@ fn ack_before_sync_is_detected() {
     let early = [good[0], good[1], good[4], good[3]];
     assert_eq!(check_lines(&early).early, [1]);
     let stale = [good[1], good[0], good[3], good[4]];
-    assert_eq!(check_lines(&stale).early, [1], "a sync that began before the SEND was read proves nothing");
+    assert_eq!(check_lines(&stale).early, [1], "a sync that started before the SEND was read must not count");
     let other = [good[0], r"12 fdatasync(9</d/floor>) = 0", good[4]];
-    assert_eq!(check_lines(&other).early, [1], "the wrong file");
+    assert_eq!(check_lines(&other).early, [1], "a sync of another file must not count");
     let failed = [good[0], r"12 fdatasync(9<LOG) = -1 EIO (Input/output error)", good[4]];
     assert_eq!(check_lines(&failed).early, [1]);
 }

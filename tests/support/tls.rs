@@ -1,4 +1,4 @@
-//! An authority, a server with its certificate, and people who believe it.
+//! Helpers for the TLS tests: a certificate authority (CA), servers with its certificates, and clients that trust it.
 
 use super::{Options, Server, TempDir};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -14,18 +14,20 @@ use std::time::Duration;
 use tokio_rustls::TlsAcceptor;
 use tungstenite::{Message, WebSocket};
 
+/// Read timeout of the sockets that this module opens.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A blocking TLS client connection.
 pub type Stream = StreamOwned<ClientConnection, TcpStream>;
 
-/// Parameters of a server certificate for these host names or IP addresses.
+/// Returns the parameters of a server certificate for the given host names or IP addresses.
 pub fn certificate_for(names: &[&str]) -> CertificateParams {
     let mut params = CertificateParams::new(Vec::from_iter(names.iter().map(|name| name.to_string()))).unwrap();
     params.distinguished_name.push(DnType::CommonName, "server");
     params
 }
 
-/// Parameters of a server certificate for the loopback addresses that the tests use.
+/// Returns the parameters of a server certificate for the loopback addresses that the tests use.
 pub fn certificate() -> CertificateParams {
     certificate_for(&["127.0.0.1", "127.0.0.2"])
 }
@@ -36,7 +38,7 @@ pub fn self_signed(dir: &Path) {
     write_pair(dir, &certificate_for(&["127.0.0.1", "localhost"]).self_signed(&key).unwrap(), &key);
 }
 
-/// Replaces each file atomically, because a running server may read it at any time.
+/// Writes `cert.pem` and `key.pem`. Replaces each file atomically, because a running server may read it at any time.
 fn write_pair(dir: &Path, certificate: &Certificate, key: &KeyPair) {
     for (name, pem) in [("cert.pem", certificate.pem()), ("key.pem", key.serialize_pem())] {
         let staged = dir.join(name).with_extension("new");
@@ -44,11 +46,11 @@ fn write_pair(dir: &Path, certificate: &Certificate, key: &KeyPair) {
     }
 }
 
-/// The TLS side of a test backend that presents `cert.pem` and `key.pem` of `dir`.
+/// Returns a TLS acceptor for a test backend, using `cert.pem` and `key.pem` from `dir`.
 pub fn acceptor(dir: &Path) -> TlsAcceptor {
     let chain = vec![CertificateDer::from_pem_file(dir.join("cert.pem")).unwrap()];
     let key = PrivateKeyDer::from_pem_file(dir.join("key.pem")).unwrap();
-    #[allow(deprecated, reason = "the provider that the server has")]
+    #[allow(deprecated, reason = "use the same crypto provider as the server")]
     let builder = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let mut tls = builder.with_single_cert(chain, key).unwrap();
@@ -69,6 +71,7 @@ impl Default for CertAuthority {
 }
 
 impl CertAuthority {
+    /// Generates a CA with a new key, and writes its files to a temporary directory.
     pub fn new() -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "authority");
@@ -80,47 +83,55 @@ impl CertAuthority {
         ca
     }
 
+    /// Returns the path of the file `name` in the CA's directory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Makes `cert.pem` and `key.pem` in `dir`.
+    /// Issues a certificate, and writes it to `dir` as `cert.pem` and `key.pem`.
     pub fn issue(&self, dir: &Path, params: CertificateParams) {
         let key = KeyPair::generate().unwrap();
         write_pair(dir, &params.signed_by(&key, &self.issuer).unwrap(), &key);
     }
 
+    /// Returns a client configuration that trusts only this CA and allows only the given TLS version.
     pub fn config(&self, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(self.file("ca.pem")).unwrap()).unwrap();
-        #[allow(deprecated, reason = "the provider that the server has")]
+        #[allow(deprecated, reason = "use the same crypto provider as the server")]
         let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
         builder.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots).with_no_client_auth().into()
     }
 
-    /// Nothing is said yet.
+    /// Opens a TLS 1.3 connection that trusts this CA. The handshake starts with the first read or write.
     pub fn connect(&self, addr: &str) -> Stream {
         connect(&self.config(&rustls::version::TLS13), addr)
     }
 
+    /// Connects to `addr` and performs a TLS 1.3 handshake.
+    ///
+    /// # Errors
+    /// Fails if the handshake fails, for example because the certificate is not from this CA.
     pub fn handshake(&self, addr: &str) -> io::Result<()> {
         let mut stream = self.connect(addr);
         stream.conn.complete_io(&mut stream.sock).map(drop)
     }
 }
 
+/// Opens a TCP connection without TLS, with [`READ_TIMEOUT`] and `TCP_NODELAY`.
 pub fn connect_plain(addr: &str) -> TcpStream {
     let tcp = TcpStream::connect(addr).unwrap();
     tcp.set_read_timeout(Some(READ_TIMEOUT)).and_then(|()| tcp.set_nodelay(true)).unwrap();
     tcp
 }
 
+/// Opens a TLS connection that uses the IP address of `addr` as the server name. Does not start the handshake.
 pub fn connect(config: &Arc<ClientConfig>, addr: &str) -> Stream {
     let tcp = connect_plain(addr);
     StreamOwned::new(ClientConnection::new(config.clone(), tcp.peer_addr().unwrap().ip().into()).unwrap(), tcp)
 }
 
-/// Gives a server that does not run yet a certificate, and TLS for clients and the API.
+/// Issues a certificate for a stopped server, and enables TLS for WebSocket and TCP clients and for all HTTP ports.
 pub fn enable_tls(server: &mut Server, ca: &CertAuthority) {
     ca.issue(server.dir(), certificate());
     server.options = std::mem::take(&mut server.options)
@@ -131,6 +142,7 @@ pub fn enable_tls(server: &mut Server, ca: &CertAuthority) {
         .env("WK_WSSCONFIG_KEYFILE", server.dir().join("key.pem"));
 }
 
+/// Starts a server with TLS enabled, and returns it with the CA that issued its certificate.
 pub fn start(options: Options) -> (Server, CertAuthority) {
     let (mut server, ca) = (Server::new(options), CertAuthority::new());
     enable_tls(&mut server, &ca);
@@ -138,13 +150,14 @@ pub fn start(options: Options) -> (Server, CertAuthority) {
     (server, ca)
 }
 
-/// The address of a port, by its name in the ready file.
+/// Returns the address that the server's ready file lists under `name`, such as `wss`.
 pub fn addr_of(server: &Server, name: &str) -> String {
     let ready = server.ready_info();
     ready[name].as_str().unwrap_or_else(|| panic!("no {name} in {ready}")).to_owned()
 }
 
-/// The whole answer. With TLS it is an error if its end is not announced.
+/// Sends `GET path` and returns the raw response. Over TLS, it panics if the server closes without a `close_notify`
+/// alert.
 pub fn get(mut stream: impl Read + Write, path: &str) -> String {
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes())
@@ -152,20 +165,23 @@ pub fn get(mut stream: impl Read + Write, path: &str) -> String {
     io::read_to_string(stream).unwrap()
 }
 
+/// Returns a JSON-RPC `connect` request for `uid`.
 pub fn login(uid: &str) -> Value {
     json!({"method": "connect", "id": "1", "params": {"uid": uid, "token": "any", "deviceFlag": 1}})
 }
 
-/// Somebody who has logged in with JSON-RPC over a WebSocket.
+/// A logged-in JSON-RPC client over WebSocket.
 pub struct WsClient<S = Stream>(pub WebSocket<S>);
 
 impl WsClient {
+    /// Connects to the server's `wss` port and logs in.
     pub fn connect(server: &Server, ca: &CertAuthority, uid: &str) -> Self {
         Self::new(ca.connect(&addr_of(server, "wss")), uid)
     }
 }
 
 impl<S: Read + Write> WsClient<S> {
+    /// Performs the WebSocket handshake on `stream` and logs in.
     pub fn new(stream: S, uid: &str) -> Self {
         let opened = tungstenite::client("ws://localhost/", stream).unwrap_or_else(|e| panic!("{e}"));
         let mut client = Self(opened.0);
@@ -187,11 +203,13 @@ impl<S: Read + Write> WsClient<S> {
         assert_eq!(response["result"]["reasonCode"], 1, "{response}");
     }
 
+    /// Sends `text` to the user `to`, and asserts that the server accepts it.
     pub fn send(&mut self, to: &str, text: &str) {
         let params = json!({"channelId": to, "channelType": 1, "payload": {"content": text}});
         self.call(&json!({"method": "send", "id": "2", "params": params}));
     }
 
+    /// Receives the next message, asserts that its content is `text`, and acknowledges it.
     pub fn expect_message(&mut self, text: &str) {
         let message = self.next();
         assert!(message["params"]["payload"]["content"] == text, "{:.300}", message.to_string());

@@ -1,13 +1,14 @@
-//! The node that dies while a test goes on at two others (`WUKONGIM_TEST_NODES=3+kill`).
+//! Repeatedly kills one node of a cluster while a test uses the other two (`WUKONGIM_TEST_NODES=3+kill`).
 //!
-//! Each call of the API, login and message is a step. The victim is killed before steps 2, 4, 8, 16 and so on, so a test of any length
-//! has a death in its second half. Half way between two deaths it comes back and is given all slots, so each death concerns the test.
+//! Each API call, login and message counts as a step. The victim is killed before steps 2, 4, 8, 16 and so on, so a
+//! test of any length has a kill in its second half. Halfway between two kills, the victim is restarted and made the
+//! leader of all slots, so that every kill affects the test.
 
 use super::Server;
 use super::cluster::Operator;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A handle to that node. In the other modes there is none, and nothing happens.
+/// A handle to the node that is killed. In modes without a victim, the handle is empty and its methods do nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Victim(Option<Arc<Mutex<VictimState>>>);
 
@@ -30,12 +31,13 @@ impl Victim {
         self.0.as_ref().map(|state| state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Returns `true` if this test has a node to kill.
     #[must_use]
     pub fn exists(&self) -> bool {
         self.0.is_some()
     }
 
-    /// The test is about to take a step.
+    /// Counts a step that the test is about to take, and kills or restarts the victim if that is due.
     pub fn step(&self) {
         let Some(mut state) = self.state().filter(|state| !state.kills_suspended) else { return };
         state.steps += 1;
@@ -46,7 +48,9 @@ impl Victim {
         }
     }
 
-    /// Until [`Self::kill`] it lives and no slot moves: for the part of a test whose outcome a death is meant to change.
+    /// Restarts the victim if necessary, and keeps it alive and leading all slots until [`Self::kill`] is called.
+    ///
+    /// Use this for a part of a test whose result a node failure would legitimately change.
     pub fn suspend_kills(&self) {
         if let Some(mut state) = self.state() {
             state.kills_suspended = true;
@@ -54,7 +58,7 @@ impl Victim {
         }
     }
 
-    /// It dies now, unless it is dead.
+    /// Kills the victim now, unless it is already down, and ends the effect of [`Self::suspend_kills`].
     pub fn kill(&self) {
         if let Some(mut state) = self.state() {
             state.kills_suspended = false;
@@ -72,16 +76,16 @@ impl VictimState {
         if !self.node.is_started() {
             return;
         }
-        assert!(self.node.is_running(), "the victim has ended by itself");
+        assert!(self.node.is_running(), "the victim exited unexpectedly");
         self.node.kill9();
         self.kills += 1;
-        println!("the victim is killed at step {}", self.steps);
+        println!("killed the victim at step {}", self.steps);
         self.survivors.iter().for_each(|survivor| survivor.wait_until_node_down(self.node.node_id()));
     }
 
     fn restart(&mut self) {
         if !self.node.is_started() {
-            println!("the victim comes back at step {}", self.steps);
+            println!("restarting the victim at step {}", self.steps);
             self.node.launch();
             self.survivors.iter().for_each(Operator::wait_until_healthy);
             Operator::new(&self.node).lead_all_slots();
@@ -91,6 +95,6 @@ impl VictimState {
 
 impl Drop for VictimState {
     fn drop(&mut self) {
-        assert!(self.kills > 0 || std::thread::panicking(), "no node died in this test: call Victim::kill in it");
+        assert!(self.kills > 0 || std::thread::panicking(), "no node was killed during this test: call Victim::kill");
     }
 }

@@ -1,14 +1,14 @@
-//! Comments cite the contract by page and section, like "semantics 6.2.8". Each such section exists in `docs/spec/`.
+//! Checks that every citation of the spec, such as "semantics 6.2.8", names a section that exists in `docs/spec/`.
 
 use super::tree::File;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SPEC_DIR: &str = "docs/spec/";
 
-/// The sections of each page, by its name.
+/// The section numbers of each spec document, by file name without `.md`.
 pub type Sections = BTreeMap<String, BTreeSet<String>>;
 
-/// A number like 6.2.8 or D4 at the start, without the dots behind it.
+/// Returns the section number at the start of `text`, such as `6.2.8` or `D4`, without trailing dots.
 fn section_number(text: &str) -> Option<&str> {
     let digits = text.strip_prefix(['A', 'D']).unwrap_or(text);
     let end = digits.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(digits.len());
@@ -16,8 +16,8 @@ fn section_number(text: &str) -> Option<&str> {
     digits.starts_with(|c: char| c.is_ascii_digit()).then(|| number.trim_end_matches('.'))
 }
 
-/// What can be cited of a page: its headings, the numbers that lines and cells of tables begin with, and the items of numbered lists, which
-/// count within their section.
+/// Returns the numbers that can be cited in a document: those at the start of a heading, a line or a table row. Item
+/// `n` of a numbered list in section `s` is cited as `s.n`.
 fn sections_of(text: &str) -> BTreeSet<String> {
     let (mut found, mut section) = (BTreeSet::new(), String::new());
     for line in text.lines() {
@@ -38,7 +38,7 @@ pub fn sections(files: &[File]) -> Sections {
     documents.map(|(name, f)| (name.to_owned(), sections_of(&f.text))).collect()
 }
 
-/// Citations of sections that do not exist.
+/// Returns the citations in `file` of sections that do not exist.
 pub fn broken_citations(file: &File, sections: &Sections) -> Vec<String> {
     let mut findings = Vec::new();
     for (index, line) in file.text.lines().enumerate() {
@@ -60,9 +60,9 @@ pub fn broken_citations(file: &File, sections: &Sections) -> Vec<String> {
 fn citation_of_missing_section_is_reported() {
     let file = |path: &str, text: &str| File { path: path.to_owned(), text: text.to_owned() };
     let document = "# Order\n## 2. Rules\n### 2.4 More\n1. first\n2. second\n| 2.5.1 | a row |\n### D4 Decided\n";
-    let sections = sections(&[file("docs/spec/order.md", document), file("docs/other.md", "## 9. Not the contract\n")]);
+    let sections = sections(&[file("docs/spec/order.md", document), file("docs/other.md", "## 9. Not the spec\n")]);
     let check = |text: &str| broken_citations(&file("core/src/x.rs", text), &sections);
-    for good in [
+    for valid in [
         "// order 2",
         "// (order 2.4.2, 2.5.1)",
         "// order section 2.4.",
@@ -70,7 +70,7 @@ fn citation_of_missing_section_is_reported() {
         "// in order 2.5.1",
         "// order of 3",
     ] {
-        assert_eq!(check(good), [""; 0], "{good}");
+        assert_eq!(check(valid), [""; 0], "{valid}");
     }
     assert_eq!(check("\n// see order 2.4.3"), ["core/src/x.rs:2: order 2.4.3"]);
     assert_eq!(check("// order D5"), ["core/src/x.rs:1: order D5"]);

@@ -1,4 +1,4 @@
-//! Rules on the dependency graph, as `cargo metadata` tells it.
+//! Rules for the dependency graph, based on `cargo metadata`.
 
 use serde_json::Value;
 
@@ -32,7 +32,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
 /// Dependencies that are allowed only under `--cfg madsim`.
 const MADSIM_ONLY: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
 
-/// Everything that core and proto may depend on directly, apart from tests. All without default features.
+/// The external crates that proto and the core crates may depend on directly, with default features disabled.
+/// Dev-dependencies are exempt.
 const ALLOWLISTS: &[(&str, &[&str])] = &[
     ("wukong-proto", &["base64", "bytes", "prost", "serde", "serde_json"]),
     ("wukong-base", CORE_ALLOWLIST),
@@ -60,12 +61,13 @@ const CORE_ALLOWLIST: &[&str] = &[
     "x25519-dalek",
 ];
 
+/// Crates that the simulator must not link, unless it is built with `--cfg madsim`.
 pub const BANNED_IN_SIM: &[&str] = &["rocksdb", "librocksdb-sys", "tokio", "madsim-tokio", "madsim"];
 
-/// Crates that are not to enter by any way.
+/// Crates that must not appear anywhere in the dependency graph, each with the reason.
 const BANNED: &[(&str, &str)] = &[
     ("openssl-sys", "a C library that every user would have to install"),
-    ("native-tls", "brings in openssl"),
+    ("native-tls", "depends on OpenSSL"),
     ("async-std", "a second executor"),
 ];
 
@@ -81,12 +83,12 @@ fn packages(metadata: &Value) -> &[Value] {
     list(metadata, "packages")
 }
 
-/// Packages of ours: those that come from a path.
+/// Returns the packages of this repository, which are the ones with a path source.
 fn workspace_packages(metadata: &Value) -> impl Iterator<Item = &Value> {
     packages(metadata).iter().filter(|p| p["source"].is_null())
 }
 
-/// Where a manifest is, relative to the workspace, for messages.
+/// Returns the path of a package's manifest, relative to the workspace root.
 fn manifest<'a>(metadata: &'a Value, package: &'a Value) -> &'a str {
     let path = text(package, "manifest_path");
     path.strip_prefix(text(metadata, "workspace_root")).map_or(path, |p| p.trim_start_matches('/'))
@@ -109,7 +111,7 @@ pub fn layering_violations(metadata: &Value) -> Vec<String> {
         let name = text(package, "name");
         if allowed_dependencies(name).is_none() {
             found.push(format!(
-                "{}: {name} is a crate without a place in the order; give it one in tests/tidy/graph.rs",
+                "{}: {name} has no layer; add it to DEPENDENCIES in tests/tidy/graph.rs",
                 manifest(metadata, package)
             ));
             continue;
@@ -147,7 +149,8 @@ pub fn allowlist_violations(metadata: &Value) -> Vec<String> {
     found
 }
 
-/// The way to each of the names in a tree of what is linked, as `cargo tree --prefix depth` prints it: `2tokio v1.0.0`.
+/// Returns the dependency path to each occurrence of one of `names`. `tree` is the output of
+/// `cargo tree --prefix depth`, with lines such as `2tokio v1.0.0`.
 pub fn paths_to(tree: &str, names: &[&str]) -> Vec<String> {
     let mut path: Vec<&str> = Vec::new();
     let mut found = Vec::new();
@@ -163,7 +166,7 @@ pub fn paths_to(tree: &str, names: &[&str]) -> Vec<String> {
     found
 }
 
-/// Packages that come from git or from another registry, and banned ones.
+/// Reports packages that are banned, or that come from git or a non-default registry.
 pub fn disallowed_packages(metadata: &Value) -> Vec<String> {
     let registry = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
     let mut found = Vec::new();
@@ -181,7 +184,7 @@ pub fn disallowed_packages(metadata: &Value) -> Vec<String> {
     found
 }
 
-/// The root files of our targets of these kinds, relative to the workspace.
+/// Returns the root files of the workspace targets of the given kinds, relative to the workspace root.
 fn target_roots(metadata: &Value, kinds: &[&str]) -> Vec<String> {
     let root = format!("{}/", text(metadata, "workspace_root"));
     workspace_packages(metadata)
@@ -191,7 +194,7 @@ fn target_roots(metadata: &Value, kinds: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// The root files of the libraries and binaries below these folders.
+/// Returns the root files of the libraries and binaries in `folders`.
 pub fn crate_roots(metadata: &Value, folders: &[&str]) -> Vec<String> {
     let mut roots = target_roots(metadata, &["lib", "bin"]);
     roots.retain(|path| folders.iter().any(|folder| path.starts_with(folder)));
@@ -207,12 +210,18 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A workspace of path packages, each with its dependencies: (name, kind, path?, target, default features).
+    /// Builds `cargo metadata` output for a workspace, from package names and their JSON dependency lists.
     fn workspace(packages: &[(&str, Value)]) -> Value {
         let packages: Vec<Value> = packages
             .iter()
             .map(|(name, dependencies)| {
-                json!({ "id": name, "name": name, "source": null, "manifest_path": format!("/w/{name}/Cargo.toml"), "dependencies": dependencies })
+                json!({
+                    "id": name,
+                    "name": name,
+                    "source": null,
+                    "manifest_path": format!("/w/{name}/Cargo.toml"),
+                    "dependencies": dependencies,
+                })
             })
             .collect();
         json!({ "workspace_root": "/w", "packages": packages })
@@ -247,7 +256,13 @@ mod tests {
 
     #[test]
     fn dependency_outside_allowlist_is_reported() {
-        let dependency = |name: &str, kind: Value, default: bool| json!({ "name": name, "kind": kind, "uses_default_features": default });
+        let dependency = |name: &str, kind: Value, default: bool| {
+            json!({
+                "name": name,
+                "kind": kind,
+                "uses_default_features": default,
+            })
+        };
         let core = json!([
             path_dependency("wukong-proto"),
             dependency("bytes", Value::Null, false),

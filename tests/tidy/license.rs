@@ -1,10 +1,10 @@
-//! Licences of everything that is built here, from the SPDX expression that each package declares.
+//! Checks the SPDX license expression of every package in the build against an allowlist.
 //!
-//! `deny.toml` says the same to cargo-deny, which has to be installed; this needs nothing.
+//! `deny.toml` has the same list for cargo-deny. This check needs no additional tool.
 
 use serde_json::Value;
 
-/// All permissive, none asks for more than its notice. Keep equal to `deny.toml` (a test compares them).
+/// Permissive licenses that require at most attribution. A test checks that `deny.toml` has the same list.
 pub const ALLOWED: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -27,7 +27,7 @@ pub fn violations(metadata: &Value) -> Vec<String> {
         let name =
             format!("{} {}", package["name"].as_str().unwrap_or("?"), package["version"].as_str().unwrap_or("?"));
         match package["license"].as_str() {
-            None => Some(format!("{name}: declares no licence expression")),
+            None => Some(format!("{name}: declares no license expression")),
             Some(expression) => match is_allowed(expression) {
                 Some(true) => None,
                 Some(false) => Some(format!("{name}: {expression}")),
@@ -38,9 +38,9 @@ pub fn violations(metadata: &Value) -> Vec<String> {
     packages.iter().filter_map(violation).collect()
 }
 
-/// Whether the list satisfies the expression; None when it cannot be read.
+/// Returns whether the allowed licenses satisfy `expression`, or `None` if it is not valid SPDX.
 fn is_allowed(expression: &str) -> Option<bool> {
-    // Cargo's old way of writing OR.
+    // `/` is Cargo's deprecated syntax for OR.
     let spaced = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
     let words: Vec<&str> = spaced.split_whitespace().collect();
     let mut rest = words.as_slice();
@@ -74,7 +74,7 @@ fn eval_term(words: &mut &[&str]) -> Option<bool> {
         return None;
     }
     if consume(words, "WITH") {
-        // An exception only adds permissions, so the licence alone is enough too.
+        // An exception only adds permissions, so it is enough if the license itself is allowed.
         let full = format!("{name} WITH {}", next_word(words)?);
         return Some(ALLOWED.contains(&full.as_str()) || ALLOWED.contains(&name));
     }
@@ -101,23 +101,23 @@ mod tests {
 
     #[test]
     fn spdx_expressions_are_evaluated() {
-        for good in [
+        for valid in [
             "MIT",
             "MIT/Apache-2.0",
             "GPL-3.0 OR MIT",
             "(MIT OR GPL-2.0) AND Unicode-3.0",
             "Apache-2.0 WITH LLVM-exception",
         ] {
-            assert_eq!(is_allowed(good), Some(true), "{good}");
+            assert_eq!(is_allowed(valid), Some(true), "{valid}");
         }
-        for bad in [
+        for invalid in [
             "GPL-3.0-only",
             "MIT AND GPL-3.0-only",
             "(MIT OR ISC) AND AGPL-3.0",
             "GPL-2.0 WITH Classpath-exception-2.0",
             "mit",
         ] {
-            assert_eq!(is_allowed(bad), Some(false), "{bad}");
+            assert_eq!(is_allowed(invalid), Some(false), "{invalid}");
         }
         for malformed in ["", "MIT OR", "(MIT", "MIT Apache-2.0", "AND MIT"] {
             assert_eq!(is_allowed(malformed), None, "{malformed}");
@@ -127,11 +127,14 @@ mod tests {
     #[test]
     fn disallowed_or_missing_license_is_reported() {
         let package = |name: &str, license: Value| json!({ "name": name, "version": "1.0.0", "license": license });
-        let metadata = json!({ "packages": [package("a", json!("MIT")), package("b", json!("GPL-3.0-only")), package("c", Value::Null)] });
-        assert_eq!(violations(&metadata), ["b 1.0.0: GPL-3.0-only", "c 1.0.0: declares no licence expression"]);
+        let metadata = json!({ "packages": [
+            package("a", json!("MIT")),
+            package("b", json!("GPL-3.0-only")),
+            package("c", Value::Null),
+        ] });
+        assert_eq!(violations(&metadata), ["b 1.0.0: GPL-3.0-only", "c 1.0.0: declares no license expression"]);
     }
 
-    /// Two places say which licences are allowed; they may not drift apart.
     #[test]
     fn deny_toml_has_same_allowlist() {
         let deny = super::super::tree::read("deny.toml").text;
@@ -141,6 +144,6 @@ mod tests {
             .expect("deny.toml has an allow list")
             .0;
         let names: Vec<&str> = list.split('"').skip(1).step_by(2).collect();
-        assert_eq!(names, ALLOWED, "make deny.toml and tests/tidy/license.rs say the same");
+        assert_eq!(names, ALLOWED, "deny.toml and tests/tidy/license.rs must list the same licenses");
     }
 }

@@ -1,6 +1,8 @@
-//! The rules of the tree. Each is one test here, one checking function beside it, and one test that the function bites.
+//! Repository lint rules. Each rule has a test here and a checking function in a submodule, with a unit test that the
+//! function detects violations.
 //!
-//! They read source text and `cargo metadata`; nothing is compiled or run. `make tidy` runs them alone.
+//! The rules read only source text and `cargo metadata`; they do not compile or run the project. `make tidy` runs only
+//! these tests.
 
 mod citations;
 mod graph;
@@ -15,7 +17,7 @@ mod web_builds;
 
 use std::fmt::Display;
 
-/// Fails with one line per finding and what to do about them.
+/// Panics if there are findings. The message has the violated rule, one line per finding, and the remedy.
 fn assert_clean<F: Display>(rule: &str, remedy: &str, findings: &[F]) {
     let list: String = findings.iter().map(|f| format!("  {f}\n")).collect();
     assert!(findings.is_empty(), "\n{rule}\n{list}Remedy: {remedy}\n");
@@ -25,15 +27,15 @@ fn assert_clean<F: Display>(rule: &str, remedy: &str, findings: &[F]) {
 fn source_files_are_within_line_limit() {
     let files = tree::rust_files("");
     for (path, lines) in text::longer_than(&files, text::WARN_LINES) {
-        println!("long: {path}: {lines} lines");
+        println!("warning: {path} has {lines} lines");
     }
     let too_long: Vec<String> = text::longer_than(&files, text::LINES_MAX)
         .into_iter()
-        .map(|(path, lines)| format!("{path}:{lines}: the last line"))
+        .map(|(path, lines)| format!("{path}: {lines} lines"))
         .collect();
     assert_clean(
         "A source file is longer than 1,000 lines.",
-        "split it where one sentence no longer says what the file is for; near 400 lines is the aim.",
+        "split the file by responsibility; aim for about 400 lines.",
         &too_long,
     );
 }
@@ -42,7 +44,8 @@ fn source_files_are_within_line_limit() {
 fn no_unfinished_code_or_unexplained_ignored_tests() {
     assert_clean(
         "Unfinished code, or a test that is ignored without a valid reason.",
-        "finish the code. The reason for ignoring a test must begin with `needs ` or `slow: ` (docs/internals/testing.md).",
+        "finish the code. The reason for ignoring a test must begin with `needs ` or `slow: ` \
+         (docs/internals/testing.md).",
         &tree::rust_files("").iter().flat_map(text::unfinished).collect::<Vec<_>>(),
     );
 }
@@ -51,8 +54,8 @@ fn no_unfinished_code_or_unexplained_ignored_tests() {
 fn no_host_specific_paths_or_registry_hosts() {
     let patterns = text::host_patterns(&tree::root());
     assert_clean(
-        "A file names a folder of one machine or the host of a package registry.",
-        "use a path relative to the tree, $HOME or a variable; name a package, not the host it comes from \
+        "A file contains a host-specific path or the hostname of a package registry.",
+        "use a relative path, $HOME or a variable. Refer to packages by name, without the registry host \
          (npm: `npm install --omit-lockfile-registry-resolved`).",
         &tree::text_files().iter().flat_map(|f| text::host_specific_names(f, &patterns)).collect::<Vec<_>>(),
     );
@@ -61,7 +64,7 @@ fn no_host_specific_paths_or_registry_hosts() {
 #[test]
 fn pure_crates_forbid_unsafe() {
     let roots = graph::crate_roots(tree::metadata(), &["client/src/", "core/", "proto/", "sim/"]);
-    assert!(roots.len() >= 4, "client, core, proto and sim have a crate root each; found {roots:?}");
+    assert!(roots.len() >= 4, "expected crate roots for client, core, proto and sim; found {roots:?}");
     assert_clean(
         "A crate root lacks #![forbid(unsafe_code)].",
         "put the attribute at the top of that file; client, core, proto and sim need no unsafe code.",
@@ -72,7 +75,7 @@ fn pure_crates_forbid_unsafe() {
 #[test]
 fn core_uses_only_its_own_hash_maps() {
     assert_clean(
-        "Core names a hash map type outside the file that defines its maps.",
+        "The core uses a hash map type outside core/base/src/map.rs.",
         "use crate::map::{Map, Set} (seeded, for lookup) or BTreeMap (ordered, for iteration).",
         &tree::core_sources().iter().flat_map(text::forbidden_maps).collect::<Vec<_>>(),
     );
@@ -81,7 +84,7 @@ fn core_uses_only_its_own_hash_maps() {
 #[test]
 fn core_uses_no_std_and_no_clock() {
     assert_clean(
-        "Core reaches for std or a clock.",
+        "The core uses std or a system clock.",
         "use core:: or alloc::; time, entropy and IO are inputs of the shard (crate::time, crate::rng).",
         &tree::core_sources().iter().flat_map(text::std_or_clock_uses).collect::<Vec<_>>(),
     );
@@ -114,20 +117,27 @@ fn modules_have_no_cycles() {
 fn library_crates_have_crate_docs() {
     let mut roots = graph::crate_roots(tree::metadata(), &[""]);
     roots.retain(|path| path.ends_with("lib.rs") && !tree::read(path).text.starts_with("//! "));
-    assert_clean("A lib.rs has no crate documentation.", "begin the file with what the crate is for.", &roots);
+    assert_clean(
+        "A lib.rs has no crate documentation.",
+        "start the file with a `//!` comment that describes the crate.",
+        &roots,
+    );
 }
 
 #[test]
 fn integration_test_binaries_are_within_limit() {
     let binaries = graph::integration_tests(tree::metadata());
-    assert!(binaries.len() <= 20, "cargo links and runs these one by one; add a module to one instead: {binaries:?}");
+    assert!(
+        binaries.len() <= 20,
+        "too many test binaries, which cargo runs one at a time; add a module to an existing one instead: {binaries:?}"
+    );
 }
 
 #[test]
 fn mutants_are_on_their_own_lines() {
     assert_clean(
-        "A line of the core holds a planted bug and something of the product.",
-        "give the bug a line of its own, in one of the two forms that core/base/src/mutants.rs explains.",
+        "A line in the core mixes a mutant with production code.",
+        "put the mutant on its own line, in one of the two forms described in core/base/src/mutants.rs.",
         &tree::core_sources().iter().flat_map(mutants::malformed_mutants).collect::<Vec<_>>(),
     );
 }
@@ -135,10 +145,10 @@ fn mutants_are_on_their_own_lines() {
 #[test]
 fn cited_spec_sections_exist() {
     let sections = citations::sections(tree::text_files());
-    assert!(sections.len() > 5, "the pages of the contract are there: {:?}", sections.keys());
+    assert!(sections.len() > 5, "too few documents found in docs/spec: {:?}", sections.keys());
     assert_clean(
-        "A comment cites a section of the contract that does not exist.",
-        "look the rule up in docs/spec and name its section; write it down there if it is new.",
+        "A comment cites a spec section that does not exist.",
+        "find the rule in docs/spec and cite its section. If the rule is new, add it there.",
         &tree::text_files().iter().flat_map(|f| citations::broken_citations(f, &sections)).collect::<Vec<_>>(),
     );
 }
@@ -146,8 +156,8 @@ fn cited_spec_sections_exist() {
 #[test]
 fn web_builds_are_up_to_date() {
     assert_clean(
-        "Something that a page is built from has changed since it was built.",
-        "run `make web`, and commit what it writes into the page's dist/.",
+        "The sources or dependencies of a web page have changed since it was built.",
+        "run `make web` and commit the changes in the page's dist/ folder.",
         &web_builds::stale(),
     );
 }
@@ -156,14 +166,18 @@ fn web_builds_are_up_to_date() {
 fn shell_scripts_parse() {
     let scripts: Vec<String> =
         tree::text_files().iter().filter(|f| f.is_shell_script()).map(|f| f.path.clone()).collect();
-    assert!(!scripts.is_empty(), "scripts/*.sh and .ci/run exist, so the search is wrong");
-    assert_clean("A shell script does not parse.", "`bash -n FILE` shows where.", &tree::unparsable_scripts(&scripts));
+    assert!(!scripts.is_empty(), "no shell scripts found, although scripts/*.sh and .ci/run exist");
+    assert_clean(
+        "A shell script does not parse.",
+        "run `bash -n FILE` to find the error.",
+        &tree::unparsable_scripts(&scripts),
+    );
 }
 
 #[test]
 fn crate_dependencies_respect_layers() {
     assert_clean(
-        "A crate of ours depends on one that it must not know.",
+        "A workspace crate has a dependency that the layering does not allow.",
         "move the code to a crate that both may use. tests/tidy/graph.rs lists the allowed dependencies.",
         &graph::layering_violations(tree::metadata())
             .into_iter()
@@ -175,8 +189,9 @@ fn crate_dependencies_respect_layers() {
 #[test]
 fn core_and_proto_use_only_allowlisted_dependencies() {
     assert_clean(
-        "A direct dependency of core or proto is not on the list, or has its default features on.",
-        "do without it. If it must be: it needs no_std and default-features = false, a line in tests/tidy/graph.rs and a reason in the commit.",
+        "A direct dependency of core or proto is not on the allowlist, or has default features enabled.",
+        "avoid the dependency. If it is necessary, it must support no_std and use default-features = false; \
+         add it to tests/tidy/graph.rs and give the reason in the commit message.",
         &graph::allowlist_violations(tree::metadata()),
     );
 }
@@ -185,7 +200,7 @@ fn core_and_proto_use_only_allowlisted_dependencies() {
 fn simulator_links_no_database_or_executor() {
     assert_clean(
         "rocksdb or tokio is in the simulator's dependency graph.",
-        "the simulator drives the pure core; what needs them belongs to runtime, or under cfg(madsim) to sim/src/runtime.",
+        "move the code that needs them to runtime, or to sim/src/runtime under cfg(madsim).",
         &graph::paths_to(&tree::dependency_tree("wukong-sim"), graph::BANNED_IN_SIM),
     );
 }
@@ -193,8 +208,8 @@ fn simulator_links_no_database_or_executor() {
 #[test]
 fn third_party_licenses_are_allowlisted() {
     assert_clean(
-        "A dependency's licence is not one we have agreed to.",
-        "choose another crate, or add the licence to tests/tidy/license.rs and deny.toml after reading it.",
+        "A dependency has a license that is not on the allowlist.",
+        "choose another crate, or review the license and add it to tests/tidy/license.rs and deny.toml.",
         &license::violations(tree::metadata()),
     );
 }
@@ -202,8 +217,8 @@ fn third_party_licenses_are_allowlisted() {
 #[test]
 fn third_party_crates_come_from_registry() {
     assert_clean(
-        "A dependency comes from somewhere else than the package registry, or is banned.",
-        "use a published version; what is banned and why stands in tests/tidy/graph.rs and deny.toml.",
+        "A dependency is banned, or does not come from the package registry.",
+        "use a published version. tests/tidy/graph.rs and deny.toml list the banned crates and the reasons.",
         &graph::disallowed_packages(tree::metadata()),
     );
 }

@@ -1,10 +1,10 @@
-//! Planted bugs stand on lines of their own, in one of the two forms that `core/base/src/mutants.rs` explains. So whoever reads the product
-//! need not read the bugs.
+//! Checks that each mutant is on its own lines, in one of the two forms described in `core/base/src/mutants.rs`, so
+//! that readers of the production code can skip it.
 
 use super::source::code_only;
 use super::tree::File;
 
-/// Lines that name a planted bug in any other form.
+/// Returns the lines of `file` that use a mutant in neither of the two allowed forms.
 pub fn malformed_mutants(file: &File) -> Vec<String> {
     if file.path == "core/base/src/mutants.rs" {
         return Vec::new();
@@ -16,7 +16,7 @@ pub fn malformed_mutants(file: &File) -> Vec<String> {
     malformed.map(|at| format!("{}:{}: {}", file.path, at + 1, lines[at].trim())).collect()
 }
 
-/// `let keep = ctx.mutate(Mutant::X, keep, true);`
+/// Returns `true` for a line of the form `let keep = ctx.mutate(Mutant::X, keep, true);`.
 fn is_value_form(line: &str) -> bool {
     let Some((name, value)) = line.strip_prefix("let ").and_then(|l| l.split_once(" = ")) else { return false };
     let Some(arguments) = mutant_call_arguments(value, "mutate") else { return false };
@@ -25,7 +25,8 @@ fn is_value_form(line: &str) -> bool {
     passes_variable && text_after_call(arguments) == Some(";")
 }
 
-/// `if ctx.mutant(Mutant::X) {`, perhaps with more that the bug wants to know, and no `else` behind the block.
+/// Returns `true` if `lines` start with a block `if ctx.mutant(Mutant::X) { .. }`. It may have further `&&` conditions,
+/// but no `else`.
 fn is_block_form(lines: &[&str]) -> bool {
     let Some(brace_line) = lines.iter().position(|line| line.ends_with('{')) else { return false };
     let condition = lines[..=brace_line].concat();
@@ -39,14 +40,14 @@ fn is_block_form(lines: &[&str]) -> bool {
         && end.is_some_and(|line| line.trim() == "}")
 }
 
-/// What stands behind `owner.method(`, if the text begins so and a bug is named next.
+/// If `text` starts with `receiver.method(` and the first argument is a mutant, returns the text after the parenthesis.
 fn mutant_call_arguments<'a>(text: &'a str, method: &str) -> Option<&'a str> {
     let (receiver, arguments) = text.split_once(&format!(".{method}("))?;
     let is_path = receiver.chars().all(|c| c.is_alphanumeric() || "._".contains(c));
     (is_path && (arguments.starts_with("Mutant::") || arguments.starts_with("RaftMutant::"))).then_some(arguments)
 }
 
-/// What follows the parenthesis that ends the call whose arguments begin here.
+/// Returns the text after the closing parenthesis of a call. `arguments` starts after the opening parenthesis.
 fn text_after_call(arguments: &str) -> Option<&str> {
     let mut depth = 1;
     let end = arguments.find(|c| {
@@ -60,16 +61,16 @@ fn text_after_call(arguments: &str) -> Option<&str> {
 fn malformed_mutant_is_reported() {
     let count_findings =
         |text: &str| malformed_mutants(&File { path: "core/src/x.rs".to_owned(), text: text.to_owned() }).len();
-    for good in [
+    for valid in [
         "let keep = fits(n);\nlet keep = ctx.mutate(Mutant::A, keep, keep || (n > 1));\nif keep {}",
         "    if self.config.mutant(RaftMutant::A) && late {\n        return;\n    }\n    act();",
         "if ctx.mutant(Mutant::A)\n    && late\n{\n    return;\n\n}\nact();",
         "// if behind && !ctx.mutant(Mutant::A) {",
         "use crate::mutants::Mutant;",
     ] {
-        assert_eq!(count_findings(good), 0, "{good}");
+        assert_eq!(count_findings(valid), 0, "{valid}");
     }
-    for bad in [
+    for invalid in [
         "if behind && !ctx.mutant(Mutant::A) {\n    act();\n}",
         "if !ctx.mutant(Mutant::A) {\n    act();\n}",
         "if ctx.mutant(Mutant::A) || late {\n    act();\n}",
@@ -82,6 +83,6 @@ fn malformed_mutant_is_reported() {
         "match kind {\n    Kind::Ends if ctx.mutant(Mutant::A) => {}\n}",
         "read(rows, ctx.mutant(Mutant::A));",
     ] {
-        assert_eq!(count_findings(bad), 1, "{bad}");
+        assert_eq!(count_findings(invalid), 1, "{invalid}");
     }
 }

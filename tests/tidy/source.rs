@@ -1,7 +1,7 @@
-//! Rust source with comments and the insides of literals blanked out, so that rules look at code only.
+//! Blanks out the comments and literals in Rust source, so that rules match only code.
 
-/// The same text, line for line and column for column (in characters), with everything that is not code replaced by spaces.
-/// The quotes of literals stay.
+/// Replaces comments and the contents of literals with spaces. Line numbers, character columns and the delimiters of
+/// literals are preserved.
 pub fn code_only(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut out: Vec<char> = chars.iter().map(|&c| if c == '\n' { '\n' } else { ' ' }).collect();
@@ -22,7 +22,7 @@ pub fn code_only(text: &str) -> String {
     out.into_iter().collect()
 }
 
-/// Where the comment or literal that starts here ends; `at` itself when none starts here.
+/// Returns the end of the comment or literal that starts at `at`, or `at` if none starts there.
 fn non_code_end(chars: &[char], at: usize) -> usize {
     let get = |i: usize| chars.get(i).copied().unwrap_or('\0');
     let in_word = at > 0 && is_word_char(get(at - 1));
@@ -47,7 +47,7 @@ fn line_end(chars: &[char], at: usize) -> usize {
     chars[at..].iter().position(|&c| c == '\n').map_or(chars.len(), |n| at + n)
 }
 
-/// Block comments nest.
+/// Returns the end of a block comment, which may contain nested ones.
 fn block_end(chars: &[char], mut at: usize) -> usize {
     let mut depth = 0;
     while at + 1 < chars.len() {
@@ -74,7 +74,7 @@ fn string_end(chars: &[char], mut at: usize) -> usize {
     chars.len()
 }
 
-/// `at` is behind the `r`. None when this is a word, or a raw identifier.
+/// Returns the end of a raw string, given the position after its `r`. Returns `None` if the `r` starts an identifier.
 fn raw_end(chars: &[char], at: usize) -> Option<usize> {
     let hashes = chars[at..].iter().take_while(|&&c| c == '#').count();
     if chars.get(at + hashes) != Some(&'"') {
@@ -90,10 +90,11 @@ fn raw_end(chars: &[char], at: usize) -> Option<usize> {
     Some(chars.len())
 }
 
-/// None for a lifetime.
+/// Returns the end of a character literal, or `None` if the quote starts a lifetime.
 fn char_end(chars: &[char], at: usize) -> Option<usize> {
     if chars.get(at + 1) == Some(&'\\') {
-        // Behind the escaped character, which may itself be a quote; \u{..} and \x.. run up to the next quote.
+        // Skip the escaped character, which may be a quote. The literal then ends at the next quote, also for `\u{..}`
+        // and `\x..`.
         return chars[at + 3..].iter().position(|&c| c == '\'').map(|n| at + 3 + n + 1);
     }
     (chars.get(at + 2) == Some(&'\'')).then_some(at + 3)
@@ -102,7 +103,6 @@ fn char_end(chars: &[char], at: usize) -> Option<usize> {
 mod tests {
     use super::code_only;
 
-    /// The needle is code in the first, and not in the others.
     #[test]
     fn comments_and_literals_are_blanked() {
         assert!(code_only("fn f() { NEEDLE }").contains("NEEDLE"));

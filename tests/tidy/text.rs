@@ -1,15 +1,16 @@
-//! Rules on the text of files.
+//! Rules that check the text of individual files.
 
 use super::source::code_only;
 use super::tree::File;
 use std::fmt;
 use std::path::Path;
 
-/// Listed.
+/// A source file with more lines than this produces a warning.
 pub const WARN_LINES: usize = 800;
-/// Refused.
+/// A source file with more lines than this fails the test.
 pub const LINES_MAX: usize = 1_000;
 
+/// A rule violation at one line of a file.
 #[derive(Debug)]
 pub struct Finding {
     file: String,
@@ -23,7 +24,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Files with more lines than that, longest first.
+/// Returns the path and line count of each file with more than `limit` lines, longest first.
 pub fn longer_than(files: &[File], limit: usize) -> Vec<(String, usize)> {
     let mut long: Vec<(String, usize)> =
         files.iter().map(|f| (f.path.clone(), f.text.lines().count())).filter(|(_, lines)| *lines > limit).collect();
@@ -40,7 +41,7 @@ pub fn long_lines(file: &File) -> Vec<Finding> {
     find_in_text(&file.path, &file.text, |line| columns(line).map(|count| format!("{count} columns")))
 }
 
-/// Placeholder macros, and ignored tests that name neither a prerequisite nor their duration as the reason.
+/// Reports placeholder macros, and ignored tests whose reason does not start with `needs ` or `slow: `.
 pub fn unfinished(file: &File) -> Vec<Finding> {
     // `find_in_code` blanks string literals, so the reason is read from the original line.
     let mut originals = file.text.lines();
@@ -57,7 +58,7 @@ pub fn unfinished(file: &File) -> Vec<Finding> {
     })
 }
 
-/// Names of hash map types. The one file that defines the core's maps is exempt.
+/// Reports uses of `HashMap` and `HashSet`, except in the file that defines the core's map types.
 pub fn forbidden_maps(file: &File) -> Vec<Finding> {
     if file.path == "core/base/src/map.rs" {
         return Vec::new();
@@ -65,7 +66,7 @@ pub fn forbidden_maps(file: &File) -> Vec<Finding> {
     find_in_code(file, |line| ["HashMap", "HashSet"].into_iter().find(|name| has_word(line, name)).map(str::to_owned))
 }
 
-/// std, or a clock under any name. `extern crate std` is for tests only.
+/// Reports uses of `std` or of a system clock. `extern crate std` is allowed only under `cfg(test)`.
 pub fn std_or_clock_uses(file: &File) -> Vec<Finding> {
     let mut previous_line = String::new();
     find_in_code(file, move |line| {
@@ -92,7 +93,8 @@ pub fn lacks_forbid_unsafe(file: &File) -> Option<Finding> {
     })
 }
 
-/// What no file may contain. Written in pieces, because this file is checked too.
+/// Returns the host-specific paths and registry hostnames that no file may contain. They are assembled from parts
+/// because this file is checked too.
 pub fn host_patterns(root: &Path) -> Vec<String> {
     let mut patterns: Vec<String> = ["root", "home", "work", "Users"]
         .into_iter()
@@ -104,7 +106,7 @@ pub fn host_patterns(root: &Path) -> Vec<String> {
     patterns
 }
 
-/// Paths in the container image: they are the same on every machine, and compose files of others name them.
+/// Allowed paths inside the container image. They are the same on every host, and existing Compose files use them.
 const CONTAINER_PATHS: [&str; 2] = ["/root/wukongim", "/home/app"];
 
 fn registry_hosts() -> impl Iterator<Item = String> {
@@ -124,7 +126,7 @@ fn registry_hosts() -> impl Iterator<Item = String> {
 
 pub fn host_specific_names(file: &File, patterns: &[String]) -> Vec<Finding> {
     let matcher = |line: &str| {
-        // Cargo writes its registry's name into the lock file; that cannot be turned off.
+        // Cargo always writes the registry URL into the lock file.
         if file.path.ends_with("Cargo.lock") && line.starts_with("source = \"registry+") {
             return None;
         }
@@ -133,7 +135,8 @@ pub fn host_specific_names(file: &File, patterns: &[String]) -> Vec<Finding> {
     find_in_text(&file.path, &file.text, matcher)
 }
 
-/// A folder is only meant where the path starts with it, not as a part of a longer path or of an address.
+/// Returns `true` if `line` contains `pattern`. A folder pattern matches only at the start of a path, not inside a
+/// longer path or a URL.
 fn contains_at_path_start(line: &str, pattern: &str) -> bool {
     let is_path_char = |c: char| c.is_alphanumeric() || "_.~-/}*)>]".contains(c);
     line.match_indices(pattern).any(|(at, _)| {
@@ -143,12 +146,12 @@ fn contains_at_path_start(line: &str, pattern: &str) -> bool {
         }
         let before = line[..at].chars().next_back();
         let at_path_start = !pattern.starts_with('/') || !before.is_some_and(is_path_char);
-        // `file:` and `//` before a path do not make it another one.
+        // A path after `file://` still counts as the start of a path.
         at_path_start || line[..at].ends_with("file://")
     })
 }
 
-/// The word, not as a part of a longer one.
+/// Returns `true` if `line` contains `word` other than as part of a longer identifier.
 fn has_word(line: &str, word: &str) -> bool {
     let is_word_char = |c: char| c == '_' || c.is_alphanumeric();
     line.match_indices(word).any(|(at, _)| {
@@ -188,7 +191,8 @@ mod tests {
 
     #[test]
     fn unfinished_code_is_reported() {
-        let bad = "fn a() {\n    todo!()\n}\nfn b() { unimplemented! (\"later\") }\n#[ ignore = \"slow\" ]\nfn c() {}\n#[ignore]";
+        let bad = "fn a() {\n    todo!()\n}\nfn b() { unimplemented! (\"later\") }\n\
+                   #[ ignore = \"slow\" ]\nfn c() {}\n#[ignore]";
         assert_eq!(lines(&unfinished(&file("x.rs", bad))), [2, 4, 5, 7]);
         assert!(unfinished(&file("x.rs", "// todo!() was here\nlet s = \"#[ignore]\"; ignored();")).is_empty());
         assert!(unfinished(&file("x.rs", "#[ignore = \"needs Go\"]\n    #[ignore = \"slow: 20 s\"]")).is_empty());
@@ -196,7 +200,8 @@ mod tests {
 
     #[test]
     fn forbidden_hash_maps_are_reported() {
-        let bad = "use hashbrown::HashMap;\ntype T = hashbrown::hash_set::HashSet<u8>;\nfn f(m: std::collections::HashMap<u8, u8>) {}";
+        let bad = "use hashbrown::HashMap;\ntype T = hashbrown::hash_set::HashSet<u8>;\n\
+                   fn f(m: std::collections::HashMap<u8, u8>) {}";
         assert_eq!(lines(&forbidden_maps(&file("core/src/x.rs", bad))), [1, 2, 3]);
         assert!(forbidden_maps(&file("core/base/src/map.rs", bad)).is_empty());
         assert!(
@@ -206,7 +211,8 @@ mod tests {
 
     #[test]
     fn std_and_clock_uses_are_reported() {
-        let bad = "use std::fmt;\nlet t = Instant::now();\nlet s: SystemTime;\nfn f() -> ::std::string::String {}\nextern crate std;";
+        let bad = "use std::fmt;\nlet t = Instant::now();\nlet s: SystemTime;\n\
+                   fn f() -> ::std::string::String {}\nextern crate std;";
         assert_eq!(lines(&std_or_clock_uses(&file("core/src/x.rs", bad))), [1, 2, 3, 4, 5]);
         let good = "use core::fmt;\nlet t = now.Instant;\nmy_std::f();\n//! std::fmt\n#[cfg(test)]\nextern crate std;";
         assert!(std_or_clock_uses(&file("core/src/x.rs", good)).is_empty());

@@ -1,4 +1,4 @@
-//! What the rules read: the files of the tree, and what cargo says about them.
+//! Loads the input of the rules: the files of the repository and the output of cargo commands.
 
 use serde_json::Value;
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// A text file and its path relative to the root, with `/`.
+/// A text file. Its path is relative to the repository root and uses `/` as the separator.
 #[derive(Clone, Debug)]
 pub struct File {
     pub path: String,
@@ -24,22 +24,22 @@ pub fn root() -> PathBuf {
     wukong_tests::workspace_root()
 }
 
-/// Every file that git tracks or would track, as far as it is text.
+/// Returns all UTF-8 files that git tracks or does not ignore.
 pub fn text_files() -> &'static [File] {
     static FILES: OnceLock<Vec<File>> = OnceLock::new();
     FILES.get_or_init(|| {
         let files: Vec<File> = list_files().iter().filter_map(|path| try_read(path)).collect();
-        assert!(files.iter().any(|f| f.path == "Cargo.toml"), "the list of files is wrong: Cargo.toml is not in it");
+        assert!(files.iter().any(|f| f.path == "Cargo.toml"), "the file list is incomplete: Cargo.toml is missing");
         files
     })
 }
 
-/// The Rust files below a folder ("" for all).
+/// Returns the Rust files in `dir`, or all of them if `dir` is empty.
 pub fn rust_files(dir: &str) -> Vec<File> {
     text_files().iter().filter(|f| f.path.starts_with(dir) && f.path.ends_with(".rs")).cloned().collect()
 }
 
-/// The sources of the `no_std` crates below `core/`, without their integration tests and the gate.
+/// Returns the sources of the `no_std` crates in `core/`, without integration tests and `core/gate`.
 pub fn core_sources() -> Vec<File> {
     let mut files = rust_files("core/");
     files.retain(|file| file.path.contains("/src/") && !file.path.starts_with("core/gate/"));
@@ -55,7 +55,7 @@ fn try_read(path: &str) -> Option<File> {
     Some(File { path: path.to_owned(), text })
 }
 
-/// Asks git; in a tree without git (an unpacked archive) walks it.
+/// Lists the files of the repository with git. Without git, as in an unpacked archive, walks the directories.
 pub fn list_files() -> Vec<String> {
     let git = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -90,7 +90,7 @@ fn walk(root: &Path, dir: &str, found: &mut Vec<String>) {
     }
 }
 
-/// One line for each script that `bash -n` refuses.
+/// Returns the error message for each script that `bash -n` rejects.
 pub fn unparsable_scripts(paths: &[String]) -> Vec<String> {
     let parse = |path: &String| {
         let out = Command::new("bash").arg("-n").arg(root().join(path)).output().expect("bash runs");
@@ -99,7 +99,8 @@ pub fn unparsable_scripts(paths: &[String]) -> Vec<String> {
     paths.iter().filter_map(parse).collect()
 }
 
-/// `cargo metadata` of the workspace, for this platform only (cargo has not downloaded what other platforms need).
+/// Returns the `cargo metadata` of the workspace for the host platform only, because the dependencies of other
+/// platforms may not be downloaded.
 pub fn metadata() -> &'static Value {
     static METADATA: OnceLock<Value> = OnceLock::new();
     METADATA.get_or_init(|| {
@@ -111,7 +112,8 @@ pub fn metadata() -> &'static Value {
     })
 }
 
-/// The manifests that are workspaces of their own, as far as they exist. Their direct dependencies are known without resolving.
+/// Returns the `cargo metadata` of the crates outside the main workspace. It lists only their direct dependencies, so
+/// nothing needs to be resolved.
 pub fn separate_workspaces() -> Vec<Value> {
     ["core/gate/Cargo.toml"]
         .into_iter()
@@ -123,12 +125,13 @@ pub fn separate_workspaces() -> Vec<Value> {
         .collect()
 }
 
-/// What is linked into a package built by itself: `cargo metadata` would add what others switch on in crates they share.
+/// Returns the `cargo tree` of `package` built alone. `cargo metadata` would also include the features that other
+/// packages enable in shared dependencies.
 pub fn dependency_tree(package: &str) -> String {
     let args = ["tree", "--offline", "--edges", "normal", "--prefix", "depth", "--package", package];
     let tree = cargo_stdout(&args).unwrap_or_else(|error| panic!("cargo tree failed:\n{error}"));
     let tree = String::from_utf8_lossy(&tree).into_owned();
-    assert!(tree.starts_with(&format!("0{package} ")), "no tree of {package}: {tree}");
+    assert!(tree.starts_with(&format!("0{package} ")), "unexpected cargo tree output for {package}: {tree}");
     tree
 }
 

@@ -1,4 +1,5 @@
-//! Whether what is built of the pages in `web/` belongs to their sources. `web/build.mjs` lists what it built from.
+//! Checks that the committed builds of the pages in `web/` are up to date. `web/build.mjs` records the inputs of each
+//! build in `dist/built-from.txt`.
 
 use crate::tree;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use std::fs;
 
 const SHARED_SOURCES: [&str; 2] = ["build.mjs", "tsconfig.json"];
 
-/// One line for each file or package that is not as it was when its page was built.
+/// Returns one line for each file or npm package that has changed since its page was built.
 pub fn stale() -> Vec<String> {
     let (web, listed) = (tree::root().join("web"), tree::list_files());
     let paths = || listed.iter().filter(|path| !path.contains("/.")).filter_map(|path| path.strip_prefix("web/"));

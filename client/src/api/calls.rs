@@ -1,4 +1,4 @@
-//! One method for each thing that back ends do.
+//! Typed methods of [`Api`] for the common routes of the HTTP API (`docs/spec/http-api.md`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,13 +9,14 @@ use super::types::{ConversationJson, PageJson, SendResultJson};
 use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
 use crate::message::{Channel, Draft, Receipt};
 
-/// Accounts. All errors are those of [`ApiError`].
+/// User accounts.
 impl Api {
-    /// Registers the token that a user's devices of one kind log in with, in the place of the former one. To be called
-    /// before they connect, where the server asks for tokens.
+    /// Registers the login token for one device type of a user, replacing the previous token. If the server requires
+    /// tokens, call this before the device connects.
     ///
     /// # Errors
-    /// The user is banned ([`ApiError::Refused`]), or the call failed.
+    ///
+    /// Returns [`ApiError::Refused`] if the user is banned, or another [`ApiError`] if the request fails.
     pub async fn set_token(&self, token: &Token) -> Result<(), ApiError> {
         let Token { uid, token, device_flag, master } = token;
         let level = u8::from(*master);
@@ -23,19 +24,22 @@ impl Api {
         self.post_expect_ok("/user/token", &body).await
     }
 
-    /// Takes the tokens of a user away and ends the connections: of one kind of device, or of all.
+    /// Revokes a user's tokens and closes the user's connections, for one device type or for all if `device_flag` is
+    /// `None`.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn sign_out(&self, uid: &str, device_flag: Option<u8>) -> Result<(), ApiError> {
         let flag = device_flag.map_or(-1, i32::from);
         self.post_expect_ok("/user/device_quit", &json!({ "uid": uid, "device_flag": flag })).await
     }
 
-    /// Which of these users are connected, device by device.
+    /// Returns the connected devices of the given users. Offline users have no entry.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn online_devices(&self, uids: &[&str]) -> Result<Vec<OnlineDevice>, ApiError> {
         if uids.is_empty() {
             return Ok(Vec::new());
@@ -46,18 +50,21 @@ impl Api {
 
 /// Channels and their members.
 impl Api {
-    /// Makes a group, or adds members to one that exists and clears its flags.
+    /// Creates a group with the given members. If the group exists, this adds the members and clears its
+    /// [`ChannelFlags`].
     ///
     /// # Errors
-    /// The channel is a person, its id is impossible, or the call failed.
+    ///
+    /// Fails if `channel` is a person channel or has an invalid ID, or if the request fails.
     pub async fn create_channel(&self, channel: &Channel, members: &[&str]) -> Result<(), ApiError> {
         self.post_expect_ok("/channel", &with_channel(channel, &json!({ "subscribers": members }))).await
     }
 
-    /// Says what holds for everybody in a channel. For a person: what holds for that user.
+    /// Replaces all flags of a channel. With a person channel, the flags apply to that user.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn set_flags(&self, channel: &Channel, flags: ChannelFlags) -> Result<(), ApiError> {
         let ChannelFlags { ban, disband, send_ban, allow_list_only } = flags;
         let flags = json!({
@@ -69,51 +76,58 @@ impl Api {
         self.post_expect_ok("/channel/info", &with_channel(channel, &flags)).await
     }
 
-    /// Disbands a group: nobody can write to it, and its messages can still be read.
+    /// Disbands a group. The group rejects new messages, but its history can still be read.
     ///
     /// # Errors
-    /// The channel is a person, or the call failed.
+    ///
+    /// Fails if `channel` is a person channel, or if the request fails.
     pub async fn disband(&self, channel: &Channel) -> Result<(), ApiError> {
         self.post_expect_ok("/channel/delete", &with_channel(channel, &json!({}))).await
     }
 
-    /// Adds members; who is one already stays as they are.
+    /// Adds members to a channel. Existing members are not affected.
     ///
     /// # Errors
-    /// There is nobody in the list, the channel is a person, or the call failed.
+    ///
+    /// Fails if `uids` is empty, if `channel` is a person channel, or if the request fails.
     pub async fn add_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         self.post_expect_ok("/channel/subscriber_add", &with_channel(channel, &json!({ "subscribers": uids }))).await
     }
 
-    /// Removes members: from the answer on they receive and send nothing there.
+    /// Removes members from a channel. Once this returns, they can no longer send or receive messages in it.
     ///
     /// # Errors
-    /// As for [`add_members`](Api::add_members).
+    ///
+    /// Fails if `uids` is empty, if `channel` is a person channel, or if the request fails.
     pub async fn remove_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         self.post_expect_ok("/channel/subscriber_remove", &with_channel(channel, &json!({ "subscribers": uids }))).await
     }
 
-    /// Puts these in the place of the allow list of a channel, or of a person: see [`ChannelFlags::allow_list_only`].
+    /// Replaces the allow list of a channel or user. An empty `uids` clears the list. See also
+    /// [`ChannelFlags::allow_list_only`].
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn set_allow_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         let route = if uids.is_empty() { "/channel/whitelist_remove_all" } else { "/channel/whitelist_set" };
         self.post_expect_ok(route, &with_channel(channel, &json!({ "uids": uids }))).await
     }
 
-    /// Forbids users to write to a channel or a person.
+    /// Adds users to the deny list of a channel or user, which prevents them from sending to that channel or user.
     ///
     /// # Errors
-    /// There is nobody in the list, or the call failed.
+    ///
+    /// Fails if `uids` is empty, or if the request fails.
     pub async fn add_to_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         self.post_expect_ok("/channel/blacklist_add", &with_channel(channel, &json!({ "uids": uids }))).await
     }
 
-    /// Takes back what [`deny`](Api::deny) said.
+    /// Removes users from the deny list of a channel or user.
     ///
     /// # Errors
-    /// As for [`deny`](Api::deny).
+    ///
+    /// Fails if `uids` is empty, or if the request fails.
     pub async fn remove_from_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         self.post_expect_ok("/channel/blacklist_remove", &with_channel(channel, &json!({ "uids": uids }))).await
     }
@@ -121,19 +135,26 @@ impl Api {
 
 /// Messages and conversations.
 impl Api {
-    /// Sends a message in the name of `from`, whatever that user may do; an empty text stands for the system. The answer
-    /// comes when the message is stored. After a failure the same draft may be sent again: it is stored once.
+    /// Sends a message on behalf of the user `from`, without checking that user's permissions. An empty `from` means
+    /// the system account.
+    ///
+    /// Returns once the message is stored. After a failure it is safe to send the same draft again, because the server
+    /// stores it only once.
     ///
     /// # Errors
-    /// The channel is banned or disbanded ([`ApiError::Refused`]), or the call failed.
+    ///
+    /// Returns [`ApiError::Refused`] if the channel is banned or disbanded, or another [`ApiError`] if the request
+    /// fails.
     pub async fn send(&self, from: &str, draft: &Draft) -> Result<Receipt, ApiError> {
         self.send_with(from, draft, SendOptions::default()).await
     }
 
-    /// The same by the rights of `from`, or for some of a group only.
+    /// Sends a message like [`send`](Api::send), optionally with a permission check or to only some members of a group.
     ///
     /// # Errors
-    /// As for [`send`](Api::send); with `check` also whatever a client of `from` would be refused for.
+    ///
+    /// Fails in the same cases as [`send`](Api::send). If [`SendOptions::check`] is set, it also fails if `from` is not
+    /// permitted to send the message.
     pub async fn send_with(&self, from: &str, draft: &Draft, options: SendOptions<'_>) -> Result<Receipt, ApiError> {
         let bit = |set: bool| u8::from(set);
         let body = json!({
@@ -149,10 +170,10 @@ impl Api {
             "payload": STANDARD.encode(&draft.payload),
         });
         let response: Value = self.post_json("/message/send", &with_channel(&draft.to, &body)).await?;
-        // Some servers answer flat, some within `data`, ours in both ways.
+        // Upstream versions differ in whether the result is at the top level or in `data`. This server returns both.
         let data = if response["data"].is_object() { &response["data"] } else { &response };
         let sent: SendResultJson =
-            serde::Deserialize::deserialize(data).map_err(|_| ApiError::Malformed("no message_id"))?;
+            serde::Deserialize::deserialize(data).map_err(|_| ApiError::Malformed("invalid send result"))?;
         match ReasonCode(sent.reason) {
             ReasonCode::SUCCESS => Ok(Receipt {
                 message_id: sent.message_id,
@@ -163,11 +184,13 @@ impl Api {
         }
     }
 
-    /// At most `limit` messages of a conversation of `reader`. Whether that user may read them is for the caller to
-    /// decide: the server does not ask.
+    /// Returns up to `limit` messages of a channel, as seen by the user `reader`.
+    ///
+    /// The server does not check whether `reader` may read the channel. The caller must do that.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn history(
         &self,
         reader: &str,
@@ -189,35 +212,39 @@ impl Api {
         Ok(Page { messages, more: page.more == 1 })
     }
 
-    /// The conversations of a user, the latest first, each with its newest `messages`.
+    /// Returns a user's conversations, most recent first. Each includes up to `message_count` of its newest messages. A
+    /// count of 0 is treated as 1.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
-        // Without any message the server would list nothing.
+        // With a `msg_count` of 0, the server would return no conversations.
         let body = json!({ "uid": uid, "msg_count": message_count.max(1) });
         let rows: Vec<ConversationJson> = self.post_json("/conversation/sync", &body).await?;
         Ok(rows.into_iter().map(Conversation::from).collect())
     }
 
-    /// Says that a user has read a conversation to its end.
+    /// Marks all messages of a conversation as read by the user.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn clear_unread(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
         self.post_expect_ok("/conversations/clearUnread", &with_channel(channel, &json!({ "uid": uid }))).await
     }
 
-    /// Takes a conversation off a user's list, until the next message in it.
+    /// Removes a conversation from the user's list. It reappears with the next message in the channel.
     ///
     /// # Errors
-    /// The call failed.
+    ///
+    /// Returns an [`ApiError`] if the request fails.
     pub async fn delete_conversation(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
         self.post_expect_ok("/conversations/delete", &with_channel(channel, &json!({ "uid": uid }))).await
     }
 }
 
-/// `body` with the members that name the channel.
+/// Returns a copy of `body` with the fields `channel_id` and `channel_type` added.
 fn with_channel(channel: &Channel, body: &Value) -> Value {
     let mut body = body.clone();
     body["channel_id"] = json!(channel.id);

@@ -1,4 +1,7 @@
-//! The HTTP API of a server, for back ends: accounts, channels, messages, conversations.
+//! An async client for the server's HTTP API, which backends use to manage accounts, channels, messages and
+//! conversations.
+//!
+//! This module has the HTTP transport and the error type. The typed methods are in `calls`.
 
 mod calls;
 mod types;
@@ -25,19 +28,19 @@ use wukong_proto::ReasonCode;
 
 use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
 
-/// Why a call has no usable answer.
+/// An error from a request to the HTTP API.
 #[derive(Debug)]
 pub enum ApiError {
-    /// The address or the token cannot stand in a request; the text says what is wrong.
+    /// The request could not be built, for example because the address or the token is invalid.
     Request(String),
-    /// The server cannot be reached, or went away before it had answered. Whether it did what was asked is unknown; every
-    /// call of [`Api`] may be repeated.
+    /// The connection failed, broke or timed out. The server may or may not have executed the request. All methods of
+    /// [`Api`] are safe to retry.
     Unreachable(String),
-    /// What answers is not this API, or its answer is too long.
+    /// The response does not have the expected format, or is too large.
     Malformed(&'static str),
-    /// The HTTP status is not 200; the text is the beginning of the answer.
+    /// The HTTP status is not 200. Holds the status and the first 300 bytes of the response body.
     Status(u16, String),
-    /// The server understood, and refused for this reason.
+    /// The server rejected the request with this reason code.
     Refused(ReasonCode),
 }
 
@@ -45,16 +48,16 @@ impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ApiError::Request(message) | ApiError::Unreachable(message) => f.write_str(message),
-            ApiError::Malformed(message) => write!(f, "the answer is not as expected: {message}"),
+            ApiError::Malformed(message) => write!(f, "invalid response: {message}"),
             ApiError::Status(status, body) => write!(f, "status {status}: {body}"),
-            ApiError::Refused(reason) => write!(f, "refused: {reason}"),
+            ApiError::Refused(reason) => write!(f, "request rejected: {reason}"),
         }
     }
 }
 
 impl std::error::Error for ApiError {}
 
-/// The HTTP API of one server. Copies are cheap, and share the connections.
+/// A client for the HTTP API of one server. Clones are cheap and share a connection pool.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), wukong_client::ApiError> {
@@ -69,17 +72,20 @@ impl std::error::Error for ApiError {}
 /// ```
 #[derive(Clone, Debug)]
 pub struct Api {
-    /// Or why there can be no connections.
+    /// The HTTP client, or the error from the TLS setup, which every request then returns.
     http: Result<Client<HttpsConnector<HttpConnector>, Full<Bytes>>, String>,
-    /// With its scheme.
+    /// The base URL, with a scheme and without a trailing slash.
     addr: String,
+    /// The manager token. Empty if none is sent.
     token: String,
 }
 
 impl Api {
-    /// The API at `addr`, which is `host:port`, with or without `http://`. Connects with the first call.
+    /// Creates a client for the API at `addr`, which is `host:port` with an optional `http://` or `https://` prefix.
+    /// The first request opens the connection.
     ///
-    /// With `https://` it speaks TLS, and believes the authorities of the system, or those in the file that `SSL_CERT_FILE` names.
+    /// With `https://`, the client trusts the system's CA certificates, or those in the file that `SSL_CERT_FILE`
+    /// names.
     #[must_use]
     pub fn new(addr: &str) -> Api {
         let scheme = if addr.contains("://") { "" } else { "http://" };
@@ -92,56 +98,61 @@ impl Api {
         Api { http, addr, token: String::new() }
     }
 
-    /// Shows `token` as the manager token with each call, where the server wants one.
+    /// Sets the manager token to send with each request, for servers that require one.
     #[must_use]
     pub fn with_manager_token(mut self, token: &str) -> Api {
         token.clone_into(&mut self.token);
         self
     }
 
-    /// GET of any route: its answer as it came. `path` begins with `/`, and its query is encoded.
+    /// Sends a GET request to any route and returns the raw response body. `path` must start with `/`, and its query
+    /// must be percent-encoded.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    ///
+    /// Returns an [`ApiError`] if the request fails or the status is not 200.
     pub async fn get(&self, path: &str) -> Result<Bytes, ApiError> {
         self.call(Method::GET, path, Bytes::new()).await
     }
 
-    /// POST of any route with a JSON body: its answer as it came. For routes that have no method here.
+    /// Sends a POST request with a JSON body and returns the raw response body. Use this for routes that have no typed
+    /// method.
     ///
     /// # Errors
-    /// See [`ApiError`].
+    ///
+    /// Returns an [`ApiError`] if the request fails or the status is not 200.
     pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
-        let body = serde_json::to_vec(body).map_err(|e| ApiError::Request(format!("the body is no JSON: {e}")))?;
+        let body = serde_json::to_vec(body)
+            .map_err(|e| ApiError::Request(format!("failed to encode request as JSON: {e}")))?;
         self.call(Method::POST, path, body.into()).await
     }
 
-    /// The same for a route that answers with data.
+    /// Sends a POST request and deserializes the JSON response.
     async fn post_json<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, ApiError> {
         parse_json(&self.post(path, body).await?)
     }
 
-    /// The same for a route that says only whether it did what was asked.
+    /// Sends a POST request to a route that returns only a `status` field, which is 200 or a reason code.
     async fn post_expect_ok(&self, path: &str, body: &Value) -> Result<(), ApiError> {
         let response: Value = self.post_json(path, body).await?;
         match response["status"].as_u64() {
             Some(200) => Ok(()),
             Some(reason) => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
-            None => Err(ApiError::Malformed("no member 'status'")),
+            None => Err(ApiError::Malformed("missing field 'status'")),
         }
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
         let uri: Uri = format!("{}{path}", self.addr)
             .parse()
-            .map_err(|_| ApiError::Request(format!("{}{path} is no address", self.addr)))?;
+            .map_err(|_| ApiError::Request(format!("invalid URL: {}{path}", self.addr)))?;
         let mut request = Request::new(Full::new(body));
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if !self.token.is_empty() {
             let token = HeaderValue::from_str(&self.token);
-            let token =
-                token.map_err(|_| ApiError::Request("the manager token cannot stand in a header".to_owned()))?;
+            let token = token
+                .map_err(|_| ApiError::Request("the manager token is not a valid HTTP header value".to_owned()))?;
             request.headers_mut().insert("token", token);
         }
         let http = self.http.as_ref().map_err(|reason| ApiError::Request(reason.clone()))?;
@@ -156,9 +167,9 @@ impl Api {
     }
 }
 
-/// Whose certificates are believed. Those of the system are read only for an address that needs them.
+/// Builds the TLS configuration. The system's CA certificates are loaded only for an `https://` address.
 fn tls_config(addr: &str) -> Result<ClientConfig, String> {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange; what has one takes too long to build")]
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but providers that do are slow to build")]
     let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
     let builder = if addr.starts_with("https://") {
@@ -171,7 +182,7 @@ fn tls_config(addr: &str) -> Result<ClientConfig, String> {
 
 async fn with_timeout<F: Future>(future: F) -> Result<F::Output, ApiError> {
     let timed_out =
-        |_| ApiError::Unreachable(format!("the server says nothing for {} s", RESPONSE_IDLE_TIMEOUT.as_secs()));
+        |_| ApiError::Unreachable(format!("no response from the server for {} s", RESPONSE_IDLE_TIMEOUT.as_secs()));
     timeout(RESPONSE_IDLE_TIMEOUT, future).await.map_err(timed_out)
 }
 
@@ -181,7 +192,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, ApiError> {
     while let Some(frame) = with_timeout(body.frame()).await? {
         let Ok(data) = frame.map_err(|e| ApiError::Unreachable(describe_error(&e)))?.into_data() else { continue };
         if buffer.len() + data.len() > RESPONSE_BYTES_MAX {
-            return Err(ApiError::Malformed("it is longer than 64 MiB"));
+            return Err(ApiError::Malformed("body is larger than 64 MiB"));
         }
         buffer.extend_from_slice(&data);
     }
@@ -189,10 +200,10 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, ApiError> {
 }
 
 fn parse_json<T: DeserializeOwned>(response: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(response).map_err(|_| ApiError::Malformed("it is not the JSON of this route"))
+    serde_json::from_slice(response).map_err(|_| ApiError::Malformed("body is not the JSON that this route returns"))
 }
 
-/// The innermost cause of an error says what happened, the outer ones where.
+/// Returns the message of the innermost cause, which is the most specific one, with a hint for common TLS errors.
 fn describe_error(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
@@ -200,10 +211,10 @@ fn describe_error(error: &dyn std::error::Error) -> String {
     }
     let cause = innermost.to_string();
     let hints = [
-        ("UnknownIssuer", " (SSL_CERT_FILE names an authority of your own)"),
+        ("UnknownIssuer", " (to trust a private CA, set SSL_CERT_FILE to its certificate)"),
         (
             "CaUsedAsEndEntity",
-            " (the server shows an authority's own certificate; docs/operations/tls.md shows how to make one for it)",
+            " (the server uses a CA certificate as its own; see docs/operations/tls.md to create a server certificate)",
         ),
     ];
     let hint = hints.iter().find(|(name, _)| cause.contains(name)).map_or("", |(_, hint)| hint);

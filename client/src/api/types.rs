@@ -1,4 +1,4 @@
-//! What calls ask for, and what they answer.
+//! The request and response types of the HTTP API client, and the JSON forms that responses are parsed from.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,84 +6,87 @@ use serde::{Deserialize, Deserializer};
 
 use crate::message::{Channel, Message};
 
-/// What a device logs in with, where the server asks for tokens.
+/// The login token for one device type of a user. See [`Api::set_token`](crate::Api::set_token).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
-    /// Whose it is.
+    /// The user who logs in with the token.
     pub uid: String,
-    /// The secret itself.
+    /// The secret that the device sends when it logs in.
     pub token: String,
-    /// The kind of device: 0 app, 1 web, 2 PC. A user has one token for each kind.
+    /// The device type: 0 app, 1 web, 2 PC. A user has one token per device type.
     pub device_flag: u8,
-    /// Whether a login with it ends those of the same kind.
+    /// Whether a login with this token closes the user's other connections of the same device type (the master device
+    /// level).
     pub master: bool,
 }
 
-/// What holds for everybody in a channel. Writing them replaces all.
+/// The restrictions of a channel. [`Api::set_flags`](crate::Api::set_flags) always replaces all of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelFlags {
-    /// Nobody may send.
+    /// Whether the channel is banned, so that it rejects all messages.
     pub ban: bool,
-    /// The channel is gone; its messages can still be read.
+    /// Whether the channel is disbanded. It rejects new messages, but its history can still be read.
     pub disband: bool,
-    /// Only the back end may send.
+    /// Whether only the backend may send.
     pub send_ban: bool,
-    /// Of a person: only who is on their allow list may write to them.
+    /// Whether the user accepts messages only from users on the allow list. Applies to person channels.
     pub allow_list_only: bool,
 }
 
-/// How a back end's message is treated. Only this server knows these; the reference ignores `check` and refuses an audience.
+/// Options for [`Api::send_with`](crate::Api::send_with).
+///
+/// These are extensions of this server. Upstream WuKongIM ignores `check` and rejects a message with an audience.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SendOptions<'a> {
-    /// It is refused if the sender's own client would be.
+    /// Whether to apply the same permission checks as for a message from the sender's own client.
     pub check: bool,
-    /// In a group only these and the sender see it. Empty: everybody does.
+    /// The group members who can see the message, in addition to the sender. Empty means all members.
     pub audience: &'a [&'a str],
 }
 
-/// Which messages of a conversation.
+/// Selects the messages that [`Api::history`](crate::Api::history) returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryRange {
-    /// The newest.
+    /// The newest messages.
     Newest,
-    /// Those from this seq on, the oldest first: what a client missed since it saw the one before.
+    /// The oldest messages whose seq is at least this value. Use this to catch up on missed messages.
     From(u64),
-    /// Those up to this seq, the newest of them: one page back.
+    /// The newest messages whose seq is at most this value. Use this to page backward.
     UpTo(u64),
 }
 
-/// A part of a conversation, the oldest message first.
+/// One page of a channel's history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// The messages.
+    /// The messages, oldest first.
     pub messages: Vec<Message>,
-    /// Whether there are more in the direction that was asked for.
+    /// Whether there are more messages in the requested direction.
     pub more: bool,
 }
 
-/// A conversation as one user sees it.
+/// A channel in a user's conversation list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conversation {
-    /// The other person, or the group.
+    /// The group, or the other user of a person channel.
     pub channel: Channel,
-    /// How many messages the user has not read.
+    /// The number of messages that the user has not read.
     pub unread: u64,
     /// The seq of the newest message.
     pub last_seq: u64,
-    /// The newest messages, the newest first.
+    /// The most recent messages, newest first.
     pub recents: Vec<Message>,
 }
 
-/// A device that is connected.
+/// A connected device of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct OnlineDevice {
-    /// Whose it is.
+    /// The user who is logged in on the device.
     pub uid: String,
-    /// The kind of device, as in [`Token`].
+    /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
 }
 
-/// A message as the API writes it.
+/// A message in an API response.
 #[derive(Deserialize)]
 pub(super) struct MessageJson {
     message_id: i64,
@@ -96,7 +99,8 @@ pub(super) struct MessageJson {
 }
 
 impl MessageJson {
-    /// The API names the receiver of a message between two people; a reader wants to see the conversation.
+    /// Converts to a `Message` in `channel`. The response's own channel ID is ignored, because in a person channel it
+    /// names the recipient, who may be the reader rather than the other user.
     pub fn into_message(self, channel: &Channel) -> Message {
         Message {
             channel: channel.clone(),
@@ -143,7 +147,7 @@ pub(super) struct SendResultJson {
     pub message_id: i64,
     #[serde(default)]
     pub message_seq: u64,
-    /// Other servers than ours answer before they know.
+    /// The reason code. Defaults to success, because other servers respond before they know the result and omit it.
     #[serde(default = "default_reason")]
     pub reason: u8,
 }

@@ -1,11 +1,12 @@
-//! The client of the HTTP API against answers that are written here.
+//! Tests of the HTTP API client against a stub server with fixed responses.
 
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use wukong_client::{Api, ApiError, Channel, Draft, HistoryRange, ReasonCode};
 
-/// Answers each request of one connection with the next of `answers`, and keeps what was asked.
+/// Starts a server that accepts one connection and sends `responses` in order, one per request. Returns its address and
+/// the recorded requests.
 async fn start_server(responses: Vec<String>) -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -15,7 +16,7 @@ async fn start_server(responses: Vec<String>) -> (String, Arc<Mutex<Vec<String>>
         let (mut stream, _) = listener.accept().await.unwrap();
         for response in responses {
             let mut request = vec![0; 64 * 1024];
-            // A request of these tests is one packet.
+            // Each request in these tests is small enough for a single read.
             let len = stream.read(&mut request).await.unwrap();
             request.truncate(len);
             recorded.lock().unwrap().push(String::from_utf8(request).unwrap());
@@ -51,10 +52,10 @@ async fn error_responses_map_to_distinct_errors() {
     assert!(matches!(api.disband(&team).await, Err(ApiError::Refused(ReasonCode(19)))));
     assert!(matches!(api.send("a", &Draft::text(&team, "hi")).await, Err(ApiError::Refused(ReasonCode::DISBAND))));
     assert!(matches!(api.disband(&team).await, Err(ApiError::Malformed(_))));
-    api.disband(&team).await.expect("an answer in pieces");
+    api.disband(&team).await.expect("a chunked response must be accepted");
 
     let requests = requests.lock().unwrap();
-    assert_eq!(requests.len(), 5, "all on one connection");
+    assert_eq!(requests.len(), 5, "all requests must use the same connection");
     assert!(
         requests[0].starts_with("POST /channel/delete HTTP/1.1\r\n") && requests[0].contains("\r\ntoken: boss\r\n")
     );

@@ -1,4 +1,4 @@
-//! The async client against a server that the test plays by hand.
+//! Tests of `Client` and `Inbox` against a fake server that each test scripts frame by frame.
 
 use crate::fake_server::{FakeServer, ServerConn};
 use std::time::Duration;
@@ -38,7 +38,7 @@ async fn send_returns_receipt_or_rejection() {
     assert!(matches!(refused, SendError::Refused(ReasonCode::IN_BLACKLIST)) && !refused.is_transient(), "{refused}");
 }
 
-/// The connection breaks between SEND and SENDACK: nobody but the server knows whether the message was stored.
+/// If the connection breaks between SEND and SENDACK, the client cannot know whether the message was stored.
 #[tokio::test]
 async fn unacked_message_is_resent_with_same_client_msg_no() {
     let listener = FakeServer::listen().await;
@@ -51,7 +51,6 @@ async fn unacked_message_is_resent_with_same_client_msg_no() {
         let (resent, text) = server.expect_send().await;
         assert_eq!((&resent.client_msg_no, resent.client_seq), (&lost.client_msg_no, lost.client_seq));
         assert!(text.contains("once"));
-        // What is said from now on comes after it.
         server.ack_send(&resent, ReasonCode::SUCCESS, 1).await;
         server
     };
@@ -61,7 +60,7 @@ async fn unacked_message_is_resent_with_same_client_msg_no() {
     assert!(matches!(inbox.next().await, Some(Notification::Connected)));
 }
 
-/// What the program was busy with when it crashed comes again.
+/// If the application crashes while it processes a message, the server must be able to redeliver that message.
 #[tokio::test]
 async fn message_is_acked_only_after_application_processes_it() {
     let listener = FakeServer::listen().await;
@@ -72,12 +71,12 @@ async fn message_is_acked_only_after_application_processes_it() {
     let early_frame = tokio::time::timeout(Duration::from_millis(50), server.next()).await;
     assert!(early_frame.is_err(), "acknowledged too early: {early_frame:?}");
 
-    // The repetition of one that is being worked on is no news.
+    // A duplicate of the message that is still being processed is ignored.
     server.deliver(1, "one").await;
     server.deliver(2, "two").await;
     let (two, acked) = tokio::join!(inbox.next_message(), server.expect_recv_ack());
     assert_eq!((&two.unwrap().payload[..], acked), (&b"two"[..], 1));
-    // That of an older one says that its acknowledgement was lost.
+    // A duplicate of a processed message means that the RECVACK was lost, so the client sends it again.
     server.deliver(1, "one").await;
     assert_eq!(server.expect_recv_ack().await, 1);
 }
@@ -115,12 +114,12 @@ async fn rejected_login_is_reported_on_connect_and_reconnect() {
 
     let (_alice, mut inbox, server) = connect(&listener).await;
     drop(server);
-    assert_eq!(refuse().await, *"secret", "it comes with the token it had");
+    assert_eq!(refuse().await, *"secret", "the reconnect must use the original token");
     assert!(matches!(inbox.next().await, Some(Notification::Disconnected(_))));
     assert!(matches!(inbox.next().await, Some(Notification::Ended(EndReason::Refused(_)))));
 }
 
-/// A program that does not read what it has holds up neither its own messages nor the memory of the machine.
+/// If the application does not read its inbox, its sends still complete and memory use stays bounded.
 #[tokio::test]
 async fn full_inbox_reports_missed_messages() {
     let listener = FakeServer::listen().await;
@@ -139,14 +138,14 @@ async fn full_inbox_reports_missed_messages() {
     }
     assert!(matches!(inbox.next().await, Some(Notification::Missed)));
 
-    // Also when there is nothing to come any more.
+    // Dropped messages are also reported if the client ends afterward.
     for id in 1..=INBOX_MAX as i64 + 5 {
         server.deliver(10_000 + id, "x").await;
     }
     server.send_frame(Frame::Disconnect(Disconnect::default())).await;
-    assert!(alice.send_text(&bob(), "late").await.is_err(), "the client has ended");
+    assert!(alice.send_text(&bob(), "late").await.is_err(), "sends must fail after the client has ended");
     while let Some(Notification::Message(_)) = inbox.next().await {}
-    assert!(matches!(inbox.next().await, Some(Notification::Ended(_))), "told of what is missing, and then of the end");
+    assert!(matches!(inbox.next().await, Some(Notification::Ended(_))), "expected Missed, followed by Ended");
 }
 
 #[tokio::test]
@@ -161,7 +160,7 @@ async fn dropping_client_closes_connection() {
     assert!(server.next().await.is_none());
 }
 
-/// The answer does not say whether the message was stored; a new message in its place might be a second one.
+/// After a system error the message may be stored, so a retry with a new draft could create a duplicate.
 #[tokio::test]
 async fn unknown_send_outcome_returns_original_draft() {
     let listener = FakeServer::listen().await;
@@ -180,7 +179,7 @@ async fn unknown_send_outcome_returns_original_draft() {
     }
 }
 
-/// Two programs of one user: neither takes the other's place.
+/// Two clients of the same user must not replace each other's connection.
 #[tokio::test]
 async fn device_id_is_unique_per_client_and_survives_reconnect() {
     let listener = FakeServer::listen().await;
@@ -194,11 +193,11 @@ async fn device_id_is_unique_per_client_and_survives_reconnect() {
     let (two, (_other, second)) = tokio::join!(connect(), accept_login());
     assert!(!first.is_empty() && first != second);
     drop(conn);
-    assert_eq!(accept_login().await.1, first, "after a break it is the same device");
+    assert_eq!(accept_login().await.1, first, "a reconnect must keep the device ID");
     drop((one.unwrap(), two.unwrap()));
 }
 
-/// While a server restarts, a proxy in front of it answers something else.
+/// While the server restarts, a proxy in front of it may send responses that violate the protocol.
 #[tokio::test]
 async fn protocol_error_during_reconnect_is_retried() {
     let listener = FakeServer::listen().await;

@@ -1,4 +1,4 @@
-//! A server that does what the test says: the test plays it by hand, frame by frame.
+//! A fake server that a test controls frame by frame.
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,18 +22,18 @@ impl FakeServer {
         FakeServer { listener, addr }
     }
 
-    /// The next connection, after its CONNECT.
+    /// Accepts the next connection and reads its CONNECT, without responding.
     pub async fn expect_connect(&self) -> (ServerConn, Connect) {
         let (stream, _) = self.listener.accept().await.unwrap();
         let decoder = Decoder::new(MAX_VERSION);
         let mut conn = ServerConn { stream, decoder, keys: None };
         match conn.next().await {
             Some(Frame::Connect(connect)) => (conn, connect),
-            other => panic!("not CONNECT: {other:?}"),
+            other => panic!("expected CONNECT, got {other:?}"),
         }
     }
 
-    /// The next connection, logged in.
+    /// Accepts the next connection and completes its login.
     pub async fn accept(&self) -> ServerConn {
         let (mut conn, connect) = self.expect_connect().await;
         conn.accept_login(&connect).await;
@@ -41,7 +41,7 @@ impl FakeServer {
     }
 }
 
-/// One connection, seen by the server.
+/// The server side of one connection.
 pub struct ServerConn {
     stream: TcpStream,
     decoder: Decoder,
@@ -69,10 +69,10 @@ impl ServerConn {
         self.stream.write_all(&out).await.unwrap();
     }
 
-    /// The next frame; none when the client has closed.
+    /// Returns the next frame, or `None` if the client has closed the connection.
     pub async fn next(&mut self) -> Option<Frame> {
         loop {
-            if let Some(frame) = self.decoder.next().expect("a client speaks the protocol") {
+            if let Some(frame) = self.decoder.next().expect("the client must send valid frames") {
                 return Some(frame);
             }
             let mut chunk = BytesMut::with_capacity(4096);
@@ -89,7 +89,7 @@ impl ServerConn {
         self.stream.write_all(&out).await.unwrap();
     }
 
-    /// The next frame, which is a SEND, and what it says.
+    /// Reads the next frame, which must be a correctly signed SEND. Returns it with its decrypted payload.
     pub async fn expect_send(&mut self) -> (Send, String) {
         match self.next().await {
             Some(Frame::Send(send)) => {
@@ -98,7 +98,7 @@ impl ServerConn {
                 let plain = keys.decrypt(&send.payload).unwrap();
                 (send, String::from_utf8(plain).unwrap())
             }
-            other => panic!("not SEND: {other:?}"),
+            other => panic!("expected SEND, got {other:?}"),
         }
     }
 
@@ -114,7 +114,7 @@ impl ServerConn {
         self.send_frame(Frame::SendAck(ack)).await;
     }
 
-    /// Hands on a message of bob with this id, which is also its seq.
+    /// Delivers a message from `bob`, using `id` as both its message ID and its seq.
     pub async fn deliver(&mut self, id: i64, text: &str) {
         let keys = self.keys.as_ref().unwrap();
         let mut recv = Recv {
@@ -130,11 +130,11 @@ impl ServerConn {
         self.send_frame(Frame::Recv(recv)).await;
     }
 
-    /// The next frame, which is a RECVACK, names this message.
+    /// Reads the next frame, which must be a RECVACK, and returns its message ID.
     pub async fn expect_recv_ack(&mut self) -> i64 {
         match self.next().await {
             Some(Frame::RecvAck(ack)) => ack.message_id,
-            other => panic!("not RECVACK: {other:?}"),
+            other => panic!("expected RECVACK, got {other:?}"),
         }
     }
 }

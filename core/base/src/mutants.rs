@@ -11,7 +11,7 @@
 //! let keep = ctx.mutate(Mutant::X, keep, true);
 //!
 //! // Form 2: do something different or additional. An `else` branch is not allowed.
-//! if ctx.mutant(Mutant::Y) {
+//! if ctx.has_mutant(Mutant::Y) {
 //!     return;
 //! }
 //! ```

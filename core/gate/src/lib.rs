@@ -21,11 +21,11 @@ fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
 }
 
 /// An allocator that fails every allocation.
-struct Never;
+struct FailingAllocator;
 
 // SAFETY: `alloc` always returns null, which `GlobalAlloc` defines as allocation failure. No memory is ever allocated,
 // so `dealloc` has nothing to free.
-unsafe impl GlobalAlloc for Never {
+unsafe impl GlobalAlloc for FailingAllocator {
     unsafe fn alloc(&self, _: Layout) -> *mut u8 {
         core::ptr::null_mut()
     }
@@ -33,4 +33,4 @@ unsafe impl GlobalAlloc for Never {
 }
 
 #[global_allocator]
-static ALLOCATOR: Never = Never;
+static ALLOCATOR: FailingAllocator = FailingAllocator;

@@ -42,7 +42,11 @@ impl RaftGroup {
         }
         // The leader tracks a peer for every other member, so without peers it is the only member.
         let own_index = self.match_index(self.config.me);
-        debug_assert_eq!(own_index, self.membership().quorum_value(|r| self.match_index(r)), "a leader without peers must be the only voter");
+        debug_assert_eq!(
+            own_index,
+            self.membership().quorum_value(|r| self.match_index(r)),
+            "a leader without peers must be the only voter"
+        );
         own_index
     }
 

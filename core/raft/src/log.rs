@@ -42,7 +42,10 @@ impl Log {
     ///
     /// Panics if `epoch` is not higher than the last epoch, or if `at` is not the last index.
     pub fn append_marker(&mut self, epoch: Epoch, at: u64) {
-        assert!(epoch > self.end.epoch && at == self.end.index, "an epoch marker must start a higher epoch at the end of the log");
+        assert!(
+            epoch > self.end.epoch && at == self.end.index,
+            "an epoch marker must start a higher epoch at the end of the log"
+        );
         self.markers.push((epoch, at));
         self.end.epoch = epoch;
     }

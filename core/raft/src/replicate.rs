@@ -41,7 +41,10 @@ impl RaftGroup {
             let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
             p.pos = None;
             if self.config.has_mutant(RaftMutant::SingleRoundRepair) {
-                self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry").repaired = true;
+                self.leader_state_mut()
+                    .progress_mut(from)
+                    .expect("the sender of a fetch has a progress entry")
+                    .repaired = true;
             }
             return self.send(from, Message::Diverged { req_pos: f.pos, keep });
         }

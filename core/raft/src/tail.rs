@@ -43,7 +43,10 @@ impl Tail {
     ///
     /// Panics if the entry's index does not directly follow that of the last entry.
     pub fn push(&mut self, entry: Entry) {
-        assert!(self.entries.back().is_none_or(|last| last.index + 1 == entry.index), "entry indexes must be consecutive");
+        assert!(
+            self.entries.back().is_none_or(|last| last.index + 1 == entry.index),
+            "entry indexes must be consecutive"
+        );
         self.bytes += entry.size();
         self.entries.push_back(entry);
     }

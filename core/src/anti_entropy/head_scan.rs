@@ -33,10 +33,7 @@ pub(super) enum ScanProgress {
     /// The second load of the page has started.
     Loading,
     /// The page is complete. `more` is `true` if another page follows.
-    Page {
-        scanned: Vec<ScannedChannel>,
-        more: bool,
-    },
+    Page { scanned: Vec<ScannedChannel>, more: bool },
     /// A load failed.
     Unreadable,
 }

@@ -325,7 +325,7 @@ pub(super) fn on_unacked_loaded(
         return Ok(NextAction::Respond(ApiResponse::Done));
     };
     let mut up_to = unacked.up_to;
-    if env.ctx.mutant(Mutant::CommandAckUsesGlobalMaxSeq) {
+    if env.ctx.has_mutant(Mutant::CommandAckUsesGlobalMaxSeq) {
         let max_seq = up_to.iter().map(|(_, seq)| *seq).max().unwrap_or(0);
         up_to.iter_mut().for_each(|(_, seq)| *seq = max_seq);
     }

@@ -154,7 +154,7 @@ pub(super) fn sync_by_channels(
 ) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     if channels.len() > limits::FIND_MESSAGES_MAX {
-        return Err(Refusal::invalid("at most 1000 channels may be asked for at once"));
+        return Err(Refusal::invalid("too many channels: request at most 1000 per call"));
     }
     let slot = env.slot_of(&uid);
     if !env.slots.leads(slot) {
@@ -341,7 +341,8 @@ impl ConversationSyncCall {
             // missing, or that a conversation appears on no page.
             if self.query_kind == QueryKind::ByChannels || self.query.page > 0 {
                 return Err(Refusal::invalid(
-                    "the newest messages of these conversations are too long for one answer: ask for fewer at once",
+                    "the newest messages of these conversations exceed the response size limit: request fewer \
+                     conversations per call",
                 ));
             }
             if !self.drop_oldest_conversation() {

@@ -33,7 +33,7 @@ use wukong_proto::Text;
 const HOOK_TASK_TABLES: [u8; 3] = [table::DEAD_LETTER, table::HOOK_TASK, table::DEAD_LETTER];
 
 const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
-    "this channel has 100,000 holes already: delete its oldest messages as one range, and repeat the call",
+    "this channel has reached the limit of 100,000 deleted ranges: delete its oldest messages as one range, then retry",
 );
 
 /// The state of one deletion step.
@@ -219,7 +219,7 @@ impl DeleteMessagesCall {
                 } else {
                     0
                 };
-                if env.ctx.mutant(Mutant::DeletedCountAsRetained) && progress.rule.count > 0 {
+                if env.ctx.has_mutant(Mutant::DeletedCountAsRetained) && progress.rule.count > 0 {
                     progress.cutoff_seq = head.hw.saturating_sub(progress.rule.count);
                 }
                 let needs_measure = (needs_count || progress.rule.bytes > 0) && head.hw > 0;

@@ -124,7 +124,7 @@ pub(super) struct OnlineStatusCall {
 /// Requests the online devices of `uids` from the leaders of their slots.
 pub(super) fn query_online(env: &mut CallEnv<'_>, call: u64, uids: Vec<Text>) -> StepResult {
     if uids.len() > limits::ONLINE_UIDS_MAX {
-        return Err(Refusal::invalid("at most 10000 uids may be asked for at once"));
+        return Err(Refusal::invalid("too many uids: request at most 10000 per call"));
     }
     let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
     for uid in uids {

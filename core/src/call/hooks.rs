@@ -22,7 +22,7 @@ use bytes::Bytes;
 use wukong_proto::Text;
 
 const NO_SUCH_DEAD_LETTER: Refusal =
-    Refusal::invalid("there is no such dead letter: `wukongim hooks list` shows those that there are");
+    Refusal::invalid("dead letter not found: run `wukongim hooks list` to see the existing ones");
 
 /// The operation that a hook administration call is waiting for.
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: HookRequest) -> S
         HookRequest::Drop(id) => propose(env, call, id.slot, [removal_change(id, false)]),
         HookRequest::Replay { to, channel } => {
             let config = env.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
-            let config = config.ok_or(Refusal::invalid("this receiver is not told of stored messages"))?;
+            let config = config.ok_or(Refusal::invalid("this receiver is not subscribed to stored messages"))?;
             if !config.accepts_channel(&channel) {
                 return Ok(NextAction::Respond(ApiResponse::Done));
             }

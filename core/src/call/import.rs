@@ -28,14 +28,16 @@ pub(super) fn start(
     let channel =
         channel::stored_key_for_read("", &client_channel.id, client_channel.kind).map_err(|_| invalid_channel())?;
     if channel.id.ends_with(channel::CMD_SUFFIX) {
-        return Err(Refusal::invalid("commands cannot be imported: everybody would take them once more"));
+        return Err(Refusal::invalid(
+            "command messages cannot be imported, because all users would receive them again",
+        ));
     }
     let (count, bytes) = (messages.len(), messages.iter().map(|r| r.payload.len()).sum::<usize>());
     if !(1..=limits::IMPORT_MESSAGES_MAX).contains(&count) || bytes > limits::IMPORT_BYTES_MAX {
-        return Err(Refusal::invalid("messages must be 1 to 500, with at most 4 MiB of payloads together"));
+        return Err(Refusal::invalid("messages must contain 1 to 500 entries, with at most 4 MiB of payload in total"));
     }
     if messages.windows(2).any(|pair| pair[0].seq.checked_add(1) != Some(pair[1].seq)) {
-        return Err(Refusal::invalid("each message_seq must be one above the one before it"));
+        return Err(Refusal::invalid("message_seq values must be consecutive and ascending"));
     }
     if let Some((seq, reason)) = messages.iter().find_map(|r| Some((r.seq, validation_error(env.ctx, r)?))) {
         return Err(Refusal::Invalid(Text::from(format!("message {seq}: {reason}"))));
@@ -52,10 +54,10 @@ fn validation_error(ctx: &Ctx, record: &Record) -> Option<&'static str> {
     // An id with a future timestamp could be allocated again, and its conversation would stay at the top of the list.
     let latest_ms = ctx.now.wall.0.max(ID_EPOCH_MS) + limits::IMPORT_CLOCK_SKEW_MAX_MS;
     if record.order_key().0 > latest_ms {
-        return Some("its timestamp, or the time in its message_id, is in the future: set the clocks of both servers");
+        return Some("the timestamp or the time in message_id is in the future: check the clocks of both servers");
     }
     if record.flags.no_persist() {
-        return Some("what has no_persist is not stored");
+        return Some("a message with no_persist cannot be imported");
     }
     let is_within_limits = record.payload.len() <= limits::PAYLOAD_MAX
         && record.from_uid.len() <= limits::UID_MAX
@@ -93,7 +95,7 @@ pub(super) fn on_ack(pending_acks: usize, ack: Ack) -> StepResult {
         }
         ReasonCode::SUCCESS => Ok(NextAction::Respond(ApiResponse::Done)),
         ReasonCode::IDEMPOTENCY_CONFLICT => Err(Refusal::invalid(
-            "a message_seq is not the next one of the channel: ask /channel/max_message_seq, and go on behind that",
+            "message_seq is not the channel's next seq: query /channel/max_message_seq and continue after that seq",
         )),
         // Earlier messages may already be stored. `Timeout` tells the caller that the outcome is unknown.
         _ => Err(Refusal::Timeout),

@@ -29,7 +29,7 @@ fn check_channel(channel: &ChannelKey) -> Result<(), Refusal> {
         return Err(Refusal::invalid("channel_type must be from 1 to 255"));
     }
     if id.ends_with(channel::CMD_SUFFIX) {
-        return Err(Refusal::invalid("a command channel has no record of its own; name its channel"));
+        return Err(Refusal::invalid("a command channel has no record of its own: specify its base channel"));
     }
     Ok(())
 }
@@ -108,7 +108,9 @@ pub(super) fn change_list(
 ) -> StepResult {
     check_channel(&channel)?;
     if channel.kind == channel_type::PERSON && list == ListKind::Members {
-        return Err(Refusal::invalid("a person channel has no members; its lists are kept under the uid"));
+        return Err(Refusal::invalid(
+            "a person channel has no member list; its allow and deny lists are stored under the uid",
+        ));
     }
     ChangeListCall::new(channel, list, normalize_change(change)?).start(env, call)
 }
@@ -120,13 +122,13 @@ fn normalize_change(mut change: ListChange) -> Result<ListChange, Refusal> {
     uids.sort_unstable();
     uids.dedup();
     if uids.len() > limits::LIST_CHANGE_MAX {
-        return Err(Refusal::invalid("at most 100000 uids may be given at once; send the rest with another call"));
+        return Err(Refusal::invalid("too many uids: send at most 100000 per call"));
     }
     if uids.iter().any(|u| u.len() > limits::UID_MAX) {
         return Err(Refusal::invalid("a uid must be 1 to 120 bytes"));
     }
     if uids.is_empty() && !matches!(change, ListChange::Set(_)) {
-        return Err(Refusal::invalid("at least one uid is wanted"));
+        return Err(Refusal::invalid("at least one non-empty uid is required"));
     }
     Ok(change)
 }
@@ -272,7 +274,7 @@ impl ChangeListCall {
             uids,
         };
         (self.uid_offset, self.is_last_command) = (to, last);
-        if env.ctx.mutant(Mutant::ListEditSkipsOne) && !last {
+        if env.ctx.has_mutant(Mutant::ListEditSkipsOne) && !last {
             self.uid_offset += 1;
         }
         let result = env.propose(call, self.slot(env), Command::Lists(ListCommand::Edit(edit)));
@@ -290,7 +292,7 @@ impl ChangeListCall {
                 self.is_last_command = false;
                 return self.load_record(env, call);
             }
-            Outcome::Stale => return Err(Refusal::invalid("the list was replaced by another call at the same time")),
+            Outcome::Stale => return Err(Refusal::invalid("another call replaced the list concurrently")),
             Outcome::ListEdited { generation, index } => {
                 self.generation = *generation;
                 self.outbox_indexes.push(*index);
@@ -404,7 +406,7 @@ pub(super) fn change_system_uids(env: &mut CallEnv<'_>, call: u64, mut uids: Vec
     uids.dedup();
     let existing_count = env.ctx.system_uids.as_ref().map_or(0, |list| list.len());
     if uids.len() > limits::COMMAND_UIDS_MAX || (add && existing_count + uids.len() > limits::SYSTEM_UIDS_MAX) {
-        return Err(Refusal::invalid("at most 1000 uids at once, and 10000 system accounts in all"));
+        return Err(Refusal::invalid("too many uids: the limits are 1000 per call and 10000 system accounts in total"));
     }
     if uids.iter().any(|u| u.len() > limits::UID_MAX) {
         return Err(Refusal::invalid("a uid must be 1 to 120 bytes"));

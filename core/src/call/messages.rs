@@ -56,7 +56,7 @@ pub(super) fn find(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator, k
     if let ReadKind::Find { seqs, ids, client_msg_nos } = &kind
         && seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
     {
-        return Err(Refusal::invalid("at most 1000 messages may be named at once"));
+        return Err(Refusal::invalid("too many messages: specify at most 1000 per call"));
     }
     let channel = channel::stored_key_for_read(&locator.login_uid, &locator.channel_id, locator.channel_type)
         .map_err(|_| invalid_channel())?;

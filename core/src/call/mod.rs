@@ -82,9 +82,7 @@ enum CallState {
     /// Waiting for the acks of a batch of messages.
     SendBatch(send::SendBatchCall),
     /// Waiting for the acks of imported messages.
-    Import {
-        pending_acks: usize,
-    },
+    Import { pending_acks: usize },
     /// Reading messages from a channel.
     ReadMessages(messages::ReadMessagesCall),
     /// Building a list of conversations or channels.
@@ -175,7 +173,7 @@ fn respond(ctx: &mut Ctx, reply_to: Address<CallId>, response: ApiResponse) {
 }
 
 fn invalid_channel() -> Refusal {
-    Refusal::invalid("channel_id or channel_type is not that of a channel")
+    Refusal::invalid("invalid channel_id or channel_type")
 }
 
 /// Returns the rows of a load of `Get` queries, or a store error if any query failed.
@@ -369,7 +367,7 @@ impl Calls {
         self.audience_sends.retain(|call| self.pending.contains_key(&call));
         self.newest_syncs.prune(self.pending.keys().next().copied());
         while let Some((deadline, call)) = self.deadlines.front().copied() {
-            if ctx.mutant(Mutant::CallTimerNotRearmed) && deadline > ctx.now.mono {
+            if ctx.has_mutant(Mutant::CallTimerNotRearmed) && deadline > ctx.now.mono {
                 return;
             }
             if deadline > ctx.now.mono {

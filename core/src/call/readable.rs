@@ -56,7 +56,7 @@ impl ReadableChannelsCall {
             self.add(keys::parse_membership(key, &self.uid).ok_or(CORRUPT)?, row)?;
         }
         if self.channels.len() > limits::READABLE_CHANNELS_MAX {
-            return Err(Refusal::invalid("this user has more than 100,000 conversations: name one channel"));
+            return Err(Refusal::invalid("this user has more than 100,000 conversations: specify a channel"));
         }
         let Some(after_key) = next_page_key(env, &rows, more)? else {
             return Ok(NextAction::Respond(ApiResponse::Readable(self.channels)));

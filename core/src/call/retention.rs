@@ -33,11 +33,7 @@ pub(super) enum RetentionStage {
     /// Loading the user's entries in these lists. The second field is the cursor for the next page, if there is one.
     ReadListEntries(Vec<(ChannelKey, ListKind)>, Option<ChannelKey>),
     /// Loading the devices and one page of the memberships of a user to erase.
-    ReadUserRows {
-        uid: Text,
-        dry_run: bool,
-        is_first_page: bool,
-    },
+    ReadUserRows { uid: Text, dry_run: bool, is_first_page: bool },
     /// Waiting for the proposed command to be applied before sending this response.
     AwaitApplied(Box<Response>),
 }
@@ -75,7 +71,9 @@ fn check_request(request: &Request) -> Result<(), Refusal> {
                 if seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
                     || client_msg_nos.iter().any(|client_msg_no| client_msg_no.len() > limits::CLIENT_MSG_NO_MAX) =>
             {
-                Err(Refusal::invalid("name at most 1000 messages at once, and no client_msg_no of more than 255 bytes"))
+                Err(Refusal::invalid(
+                    "specify at most 1000 messages per call; each client_msg_no must be at most 255 bytes",
+                ))
             }
             _ => Ok(()),
         }),

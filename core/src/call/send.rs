@@ -171,7 +171,8 @@ pub(super) fn send_batch(
     check_batch(from_uid, subscribers, payload)?;
     let mut batch = SendBatchCall { pending: BTreeMap::new(), failed: Vec::new() };
     for uid in subscribers {
-        if env.ctx.mutant(Mutant::BatchSendSkipsLast) && subscribers[1..].last().is_some_and(|u| core::ptr::eq(u, uid))
+        if env.ctx.has_mutant(Mutant::BatchSendSkipsLast)
+            && subscribers[1..].last().is_some_and(|u| core::ptr::eq(u, uid))
         {
             break;
         }

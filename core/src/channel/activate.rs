@@ -250,7 +250,7 @@ impl Channels {
     /// Starts an empty log for `generation`, and deletes the log of any older generation (S80).
     pub(super) fn start_generation(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
-        if ctx.mutant(Mutant::OldGenerationLogReused) && channel.group.is_some() {
+        if ctx.has_mutant(Mutant::OldGenerationLogReused) && channel.group.is_some() {
             channel.head.set_generation(generation);
             return;
         }
@@ -394,12 +394,12 @@ impl Channel {
 
     /// Restores the Raft group from the head row and the log tail. Fails if the two are inconsistent.
     fn restore_group(&mut self, ctx: &Ctx, group_config: Arc<GroupConfig>) -> Result<(), CorruptRow> {
-        if ctx.mutant(Mutant::SeqReusedAfterRestart) && self.head.is_dirty() {
+        if ctx.has_mutant(Mutant::SeqReusedAfterRestart) && self.head.is_dirty() {
             let end = self.head.row().end.index;
             self.load_state.tail.entries.retain(|e| e.index <= end);
             self.load_state.tail.markers.retain(|(_, at)| *at <= end);
         }
-        if ctx.mutant(Mutant::SendersNotRebuilt) {
+        if ctx.has_mutant(Mutant::SendersNotRebuilt) {
             self.head.clear_senders();
         }
         let hw = if self.head.is_dirty() { self.head.row().hw } else { self.head.row().end.index };

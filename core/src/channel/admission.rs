@@ -285,7 +285,7 @@ impl Admission {
         for event in self.queue.drain(..).chain(self.duplicates.drain(..).map(|(_, e)| e)) {
             ctx.finish_send(&event, outcome);
         }
-        if ctx.mutant(Mutant::ReadyBytesLeak) {
+        if ctx.has_mutant(Mutant::ReadyBytesLeak) {
             self.ready_bytes = 0;
         }
         ctx.ready_bytes -= core::mem::take(&mut self.ready_bytes);
@@ -313,10 +313,10 @@ impl Admission {
 
     /// Returns `true` if `key`, which missed the dedup cache, is certainly not in the log, so no disk lookup is needed.
     pub fn is_known_new(&self, ctx: &Ctx, dedup: &DedupCache, key: Fingerprint) -> bool {
-        if ctx.mutant(Mutant::DedupCacheMissTreatedAsNew) && self.created_here {
+        if ctx.has_mutant(Mutant::DedupCacheMissTreatedAsNew) && self.created_here {
             return true;
         }
-        if ctx.mutant(Mutant::DedupTailNotRebuilt) && !self.created_here {
+        if ctx.has_mutant(Mutant::DedupTailNotRebuilt) && !self.created_here {
             return true;
         }
         self.keys_complete && !dedup.maybe_evicted(key)

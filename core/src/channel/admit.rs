@@ -111,7 +111,7 @@ impl Channels {
                 }
             }
             DedupDecision::Load(admitted, key) => {
-                if ctx.mutant(Mutant::SendackDroppedOnPark) {
+                if ctx.has_mutant(Mutant::SendackDroppedOnPark) {
                     if let Some(key) = admitted.key {
                         self.dedup.remove_pending(key);
                     }
@@ -202,7 +202,7 @@ impl Channels {
         results: Option<Vec<QueryResult>>,
     ) {
         let Some(channel) = self.get(index, activation) else { return };
-        if ctx.mutant(Mutant::FailedDedupLookupLeak) && results.iter().flatten().any(|f| !f.is_readable()) {
+        if ctx.has_mutant(Mutant::FailedDedupLookupLeak) && results.iter().flatten().any(|f| !f.is_readable()) {
             channel.admission.start_load();
         }
         let mut blocked_senders: Vec<Text> = Vec::new();
@@ -281,7 +281,7 @@ impl Channels {
     fn fail_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, outcome: SendOutcome) {
         let Some(key) = admitted.key else { return ctx.finish_send(&admitted.event, outcome) };
         self.dedup.remove_pending(key);
-        if ctx.mutant(Mutant::RejectedDedupKeyLeak) {
+        if ctx.has_mutant(Mutant::RejectedDedupKeyLeak) {
             self.dedup.insert_pending(key, admitted.payload_hash);
         }
         ctx.finish_send(&admitted.event, outcome);
@@ -302,7 +302,7 @@ impl Channels {
 }
 
 fn is_transient(ctx: &Ctx, event: &SendEvent) -> bool {
-    if ctx.mutant(Mutant::TransientMessageStored) {
+    if ctx.has_mutant(Mutant::TransientMessageStored) {
         return false;
     }
     event.flags.no_persist()

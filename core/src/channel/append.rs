@@ -98,7 +98,7 @@ impl AppendState {
     /// leadership.
     pub fn abandon(&mut self, ctx: &mut Ctx, dedup: &mut DedupCache) {
         self.duplicate_acks.drain(..).for_each(|ack| ack.send_unknown(ctx));
-        if ctx.mutant(Mutant::PendingAckSurvivesLeadershipLoss) {
+        if ctx.has_mutant(Mutant::PendingAckSurvivesLeadershipLoss) {
             return;
         }
         for entry in self.uncommitted.drain() {
@@ -152,7 +152,10 @@ impl Channels {
         ctx.counters.appended_entries += count;
         self.slab[index as usize].append_state.last_seq = first_seq + count - 1;
         self.step(ctx, slots, index, Input::Propose { ctx: first_seq, batch });
-        assert!(self.staged.is_empty(), "Raft group did not append all proposed entries although can_propose() returned true");
+        assert!(
+            self.staged.is_empty(),
+            "Raft group did not append all proposed entries although can_propose() returned true"
+        );
     }
 
     /// Acknowledges all entries up to the high watermark and queues them for distribution.
@@ -176,7 +179,7 @@ impl Channels {
         }
         let channel = &mut self.slab[index as usize];
         let mut duplicate_acks = core::mem::take(&mut channel.append_state.duplicate_acks);
-        if ctx.mutant(Mutant::UncommittedDuplicateLost) {
+        if ctx.has_mutant(Mutant::UncommittedDuplicateLost) {
             duplicate_acks.clear();
         }
         for ack in duplicate_acks {

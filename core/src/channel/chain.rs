@@ -73,7 +73,7 @@ fn check_flags(send: &SendContext<'_>) -> StageResult {
     if rules.enforces_flags && flags.ban {
         return StageResult::Reject(ReasonCode::BAN);
     }
-    if send.ctx.mutant(Mutant::DisbandedChannelAcceptsCommands) && send.key.id.ends_with(channel::CMD_SUFFIX) {
+    if send.ctx.has_mutant(Mutant::DisbandedChannelAcceptsCommands) && send.key.id.ends_with(channel::CMD_SUFFIX) {
         return StageResult::Continue;
     }
     if rules.enforces_flags && flags.disband {

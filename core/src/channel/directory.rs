@@ -21,7 +21,9 @@ use wukong_proto::Text;
 enum DirectoryState {
     Unknown,
     /// The rows were requested, and `missing` of them are not confirmed yet.
-    Waiting { missing: u8 },
+    Waiting {
+        missing: u8,
+    },
     Ready,
 }
 

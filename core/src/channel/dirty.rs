@@ -43,7 +43,7 @@ impl DirtyTask {
 /// Requests the dirty list of `slot` from each other voter that is connected and passes `filter`. This shard must lead
 /// the slot.
 pub fn query_voters(ctx: &mut Ctx, slot: SlotId, filter: impl Fn(&Replica) -> bool) {
-    if ctx.mutant(Mutant::OnlyLocalDirtyChannelsRecovered) {
+    if ctx.has_mutant(Mutant::OnlyLocalDirtyChannelsRecovered) {
         return;
     }
     for voter in ctx.config.voters(slot, ctx.store).into_iter().filter(filter) {

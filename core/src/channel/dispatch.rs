@@ -244,7 +244,9 @@ impl Channel {
         if missed.is_none() && (ready_count == 0 || pending.is_some_and(PendingPushes::is_full)) {
             return false;
         }
-        if ctx.mutant(Mutant::BlockedSlotStallsAllPushes) && missed.is_none() && pending.is_some_and(|p| !p.is_empty())
+        if ctx.has_mutant(Mutant::BlockedSlotStallsAllPushes)
+            && missed.is_none()
+            && pending.is_some_and(|p| !p.is_empty())
         {
             return false;
         }

@@ -127,7 +127,7 @@ impl OutgoingQueue {
     /// Returns how many committed deliveries at the front of the queue have the same recipients and fit in one push.
     fn batch_len(&self, ctx: &Ctx, hw: u64) -> usize {
         let committed = self.queue.iter().take(ctx.config.page_sizes.push as usize).take_while(|d| d.record.seq <= hw);
-        if ctx.mutant(Mutant::AudienceMessagePushedToAll) && self.next_with_audience().is_none() {
+        if ctx.has_mutant(Mutant::AudienceMessagePushedToAll) && self.next_with_audience().is_none() {
             return committed.count();
         }
         match self.next_with_audience() {
@@ -160,7 +160,7 @@ impl OutgoingQueue {
     pub fn wait_if_no_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &PushTargets) -> bool {
         if let Some(blocked_shard) = local_shard_without_credit(ctx, targets) {
             self.waiting_for_credit = true;
-            if ctx.mutant(Mutant::PushDroppedWithoutCredit) {
+            if ctx.has_mutant(Mutant::PushDroppedWithoutCredit) {
                 return true;
             }
             ctx.wait_for_credit(blocked_shard, WorkClass::Push, RunKey::ChannelCredit(index));
@@ -278,7 +278,7 @@ impl Channels {
             let delivery = Delivery { redelivered: true, ..Delivery::message(channel.key.clone(), record, None) };
             channel.outgoing.queue.insert(position, Arc::new(delivery));
         }
-        if ctx.mutant(Mutant::RedeliveryPageSkipsFirst) && next_seq <= last_seq && next_seq > 1 {
+        if ctx.has_mutant(Mutant::RedeliveryPageSkipsFirst) && next_seq <= last_seq && next_seq > 1 {
             next_seq += 1;
         }
         if next_seq <= last_seq {
@@ -350,7 +350,7 @@ fn send_push(ctx: &mut Ctx, targets: &PushTargets, from: ChannelRef, push_id: u6
 impl Channel {
     /// Starts redelivering the entries above `distributed` that were appended before this replica became the leader.
     pub(super) fn start_redelivery(&mut self, ctx: &mut Ctx, index: u32) {
-        if ctx.mutant(Mutant::RedeliverySkipped) {
+        if ctx.has_mutant(Mutant::RedeliverySkipped) {
             return;
         }
         if self.distributed() < self.last_seq() {
@@ -406,7 +406,7 @@ impl Channel {
             }
         };
         if self.outgoing.wait_if_no_credit(ctx, index, &targets) {
-            if ctx.mutant(Mutant::PushDroppedWithoutCredit) {
+            if ctx.has_mutant(Mutant::PushDroppedWithoutCredit) {
                 self.outgoing.queue.drain(..count);
                 self.outgoing.waiting_for_credit = false;
                 return true;
@@ -424,7 +424,7 @@ impl Channel {
     fn step_member_scan(&mut self, ctx: &mut Ctx, index: u32) -> bool {
         let Some(targets) = self.members.scan_mut().and_then(MemberScan::take_page) else { return false };
         if self.outgoing.wait_if_no_credit(ctx, index, &targets) {
-            if ctx.mutant(Mutant::PageLostWithoutCredit) {
+            if ctx.has_mutant(Mutant::PageLostWithoutCredit) {
                 return false;
             }
             if let Some(scan) = self.members.scan_mut() {

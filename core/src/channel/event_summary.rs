@@ -66,7 +66,7 @@ impl Channels {
         summary.loading = next
             .map(|(id, client_msg_no)| (id, client_msg_no.clone(), keys::events(slot, &channel, &client_msg_no)))
             .collect();
-        if ctx.mutant(Mutant::EventsPageSkipsLast) && !summary.remaining.is_empty() {
+        if ctx.has_mutant(Mutant::EventsPageSkipsLast) && !summary.remaining.is_empty() {
             summary.loading.pop();
         }
         let get = |(_, _, key): &(i64, Text, Bytes)| {

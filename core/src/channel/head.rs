@@ -167,7 +167,7 @@ impl HeadState {
     /// same batch as the message.
     pub fn record_audience(&mut self, ctx: &Ctx, seq: u64) {
         self.row.audience_to = self.row.audience_to.max(seq);
-        if ctx.mutant(Mutant::AudienceHeadWriteDelayed) {
+        if ctx.has_mutant(Mutant::AudienceHeadWriteDelayed) {
             return;
         }
         self.write_needed = true;

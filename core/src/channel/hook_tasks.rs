@@ -250,7 +250,7 @@ impl Channel {
         pending.accepted_seq = pending.accepted_seq.max(up_to);
         pending.offline_tasks.extend(tasks);
         pending.enlist(ctx, index, group.distributed());
-        if ctx.mutant(Mutant::DistributedBeforeHookTasks) {
+        if ctx.has_mutant(Mutant::DistributedBeforeHookTasks) {
             // Advance only the stored value, so that hook tasks are lost only after a crash.
             let mut advanced = group.clone();
             advanced.advance_distributed(up_to);

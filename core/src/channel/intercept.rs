@@ -49,7 +49,7 @@ impl InterceptQueue {
     /// Stores the result for a message and returns its sender. Returns `None` if the message is no longer queued.
     fn set_result(&mut self, ctx: &Ctx, message_id: i64, result: InterceptResult) -> Option<Text> {
         let mut position = self.0.iter().position(|(a, _)| a.event.message_id == message_id);
-        if ctx.mutant(Mutant::VerdictAppliedToWrongMessage) {
+        if ctx.has_mutant(Mutant::VerdictAppliedToWrongMessage) {
             position = self.0.iter().position(|(_, result)| result.is_none());
         }
         let (admitted, stored_result) = self.0.get_mut(position?)?;
@@ -60,7 +60,7 @@ impl InterceptQueue {
     /// Removes and returns the oldest message of `sender` if its result has arrived.
     fn pop_completed(&mut self, ctx: &Ctx, sender: &Text) -> Option<(AdmittedSend, InterceptResult)> {
         let mut position = self.first_position_of(sender);
-        if ctx.mutant(Mutant::InterceptorReordersMessages) {
+        if ctx.has_mutant(Mutant::InterceptorReordersMessages) {
             position = self.0.iter().position(|(_, result)| result.is_some());
         }
         let result = self.0[position?].1.take()?;
@@ -139,7 +139,7 @@ fn to_send_check(event: &mut SendEvent) -> SendCheck {
 /// can then still recognize a resend (semantics 9.2.4).
 fn with_payload(ctx: &Ctx, mut admitted: AdmittedSend, payload: Bytes) -> AdmittedSend {
     if payload != admitted.event.payload {
-        if ctx.mutant(Mutant::ChangedPayloadConflicts) {
+        if ctx.has_mutant(Mutant::ChangedPayloadConflicts) {
             admitted.payload_hash = payload_hash(&payload);
         }
         let extras = admitted.event.extras.as_deref().cloned().unwrap_or_default();

@@ -94,7 +94,7 @@ impl Channels {
             } else if (more && stored.peek().is_none()) || index > group.distributed() {
                 break;
             } else {
-                if ctx.mutant(Mutant::TombstonesNotSent) {
+                if ctx.has_mutant(Mutant::TombstonesNotSent) {
                     return None;
                 }
                 let epoch = group.log().epoch_of(index);

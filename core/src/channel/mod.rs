@@ -374,7 +374,7 @@ impl Channels {
                 channel.members.invalidate();
             }
         }
-        if ctx.mutant(Mutant::SnapshotNotPruned) {
+        if ctx.has_mutant(Mutant::SnapshotNotPruned) {
             return;
         }
         self.pruner.scan(ctx, &[slot]);
@@ -402,7 +402,7 @@ impl Channels {
         let index = channel_ref.index;
         let Some(channel) = self.get(index, channel_ref.activation) else { return };
         let result = channel.policy.on_contact_checked(&channel.key, sender, metadata);
-        if ctx.mutant(Mutant::ContactCheckNotRetried) && metadata.retry_later {
+        if ctx.has_mutant(Mutant::ContactCheckNotRetried) && metadata.retry_later {
             return;
         }
         if metadata.retry_later && !ctx.config.is_standalone() {

@@ -74,7 +74,7 @@ impl PolicyCache {
     /// Stores the new record and invalidates the cached senders, after the record or a list changed.
     pub fn on_record_changed(&mut self, ctx: &Ctx, record: &ChannelRecord) {
         self.set_record(Some(record));
-        if ctx.mutant(Mutant::SenderCacheNotInvalidated) {
+        if ctx.has_mutant(Mutant::SenderCacheNotInvalidated) {
             return;
         }
         self.senders.clear();

@@ -273,7 +273,7 @@ impl Channels {
             self.pruner.queued.insert(id);
             self.pruner.start_next_job(ctx);
         }
-        if ctx.mutant(Mutant::ActiveChannelShowsDeleted) {
+        if ctx.has_mutant(Mutant::ActiveChannelShowsDeleted) {
             return;
         }
         self.record_deletions(key);

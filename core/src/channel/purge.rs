@@ -92,7 +92,7 @@ impl Channels {
         let hosted_slots = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
         let hosted_slots: Vec<SlotId> = hosted_slots.collect();
         self.obsolete_logs.scan_lists(ctx, &hosted_slots);
-        if ctx.mutant(Mutant::PruneNotResumedAfterRestart) {
+        if ctx.has_mutant(Mutant::PruneNotResumedAfterRestart) {
             return;
         }
         self.pruner.scan(ctx, &hosted_slots);

@@ -64,7 +64,7 @@ impl Channels {
     /// Returns the index at which to continue (`None` after the last page), and whether any channel still has work in
     /// flight.
     pub fn flush_for_shutdown(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
-        if ctx.mutant(Mutant::HeadsNotFlushedOnShutdown) {
+        if ctx.has_mutant(Mutant::HeadsNotFlushedOnShutdown) {
             return (None, false);
         }
         self.hook_batcher.flush_now = true;
@@ -75,7 +75,7 @@ impl Channels {
             else {
                 continue;
             };
-            if ctx.mutant(Mutant::ShutdownFlushSkipsChannel) && written >= ctx.config.page_sizes.shutdown_flush {
+            if ctx.has_mutant(Mutant::ShutdownFlushSkipsChannel) && written >= ctx.config.page_sizes.shutdown_flush {
                 return (Some(index + 1), has_pending);
             }
             if written >= ctx.config.page_sizes.shutdown_flush {

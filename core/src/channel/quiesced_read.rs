@@ -160,7 +160,7 @@ impl Channels {
         let Some(head) = quiesced_head(results).filter(|head| head.generation == assignment.generation) else {
             return self.read_via_raft(ctx, slots, *job);
         };
-        if ctx.mutant(Mutant::StaleLocalReadAfterRestart) {
+        if ctx.has_mutant(Mutant::StaleLocalReadAfterRestart) {
             assignment.leader = assignment.leader.map(|(replica, _)| (replica, ctx.incarnation));
         }
         if head::is_led_locally(ctx, &head, &assignment) {

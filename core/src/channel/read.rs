@@ -45,17 +45,9 @@ enum ReadStage {
     },
     /// Loads the last message. If that message has expired, the read continues with the earlier ones, down to seq
     /// `from`.
-    Latest {
-        channel_no: ChannelNo,
-        last_seq: u64,
-        from: u64,
-    },
+    Latest { channel_no: ChannelNo, last_seq: u64, from: u64 },
     /// Loads the index rows that locate messages by message id or by `client_msg_no`. The `Messages` stage follows.
-    Locations {
-        deleted: SeqSet,
-        channel_no: ChannelNo,
-        last_seq: u64,
-    },
+    Locations { deleted: SeqSet, channel_no: ChannelNo, last_seq: u64 },
     /// Loads individual messages by seq.
     Messages {
         channel_no: ChannelNo,
@@ -323,7 +315,7 @@ impl Channels {
         };
         let fit_count = records.iter().take_while(fits).count().max(1);
         let full = records.len() > fit_count;
-        if ctx.mutant(Mutant::FindFirstPageOnly) && !records.is_empty() {
+        if ctx.has_mutant(Mutant::FindFirstPageOnly) && !records.is_empty() {
             seqs.clear();
         }
         records.truncate(fit_count);
@@ -384,7 +376,7 @@ impl Channels {
             slots.finish_read(slot, &keys::assignment(slot, &job.channel), loaded)
         });
         let fault = QueryResult::fault(results.as_deref());
-        if ctx.mutant(Mutant::FailedReadGetsNoResponse) && fault == StoreFault::Io {
+        if ctx.has_mutant(Mutant::FailedReadGetsNoResponse) && fault == StoreFault::Io {
             return;
         }
         let Some(results) = results.filter(|f| f.iter().all(QueryResult::is_readable)) else {

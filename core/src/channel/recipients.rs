@@ -144,7 +144,7 @@ impl MemberCache {
         if let Some(scan) = &mut self.scan {
             scan.generation = record.list(ListKind::Members).generation;
         }
-        if ctx.mutant(Mutant::RecipientCacheNotInvalidated) {
+        if ctx.has_mutant(Mutant::RecipientCacheNotInvalidated) {
             return;
         }
         self.invalidate();
@@ -239,7 +239,7 @@ impl Channels {
                     let targets = page_targets(ctx, &channel.key, &uids, is_first_page);
                     if let Some(scan) = &mut channel.members.scan {
                         scan.set_page(targets, more, &uids);
-                        if ctx.mutant(Mutant::MemberPageSkipsLast) && more {
+                        if ctx.has_mutant(Mutant::MemberPageSkipsLast) && more {
                             scan.page = Some(page_targets(ctx, &channel.key, &uids[..uids.len() - 1], is_first_page));
                         }
                     }
@@ -271,7 +271,7 @@ impl Channels {
         if channel.members.scan.is_some() {
             return channel.members.load_next_page(ctx, (channel.slot, &channel.key), index);
         }
-        if ctx.mutant(Mutant::FailedMemberReadNotRetried) {
+        if ctx.has_mutant(Mutant::FailedMemberReadNotRetried) {
             return;
         }
         // A change since the failure may already have reset the state to `Unknown`.

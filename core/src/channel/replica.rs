@@ -113,7 +113,7 @@ impl Channels {
     /// because a quiesced leader does not know that a follower restarted or was evicted, and continues where it
     /// stopped. Its only message may be the heartbeat that confirms a read.
     pub fn on_peer_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64, input: Input) {
-        if ctx.mutant(Mutant::EvictedFollowerNotReloaded)
+        if ctx.has_mutant(Mutant::EvictedFollowerNotReloaded)
             && !self.by_key.contains_key(key)
             && let Input::Message(envelope) = &input
             && !matches!(envelope.message, Message::Fence | Message::BeginEpoch { .. } | Message::Wake)
@@ -175,7 +175,7 @@ impl Channels {
         if channel.admission.has_ready() && channel.is_serving() && !channel.is_appending() {
             channel.request_flush(ctx, index);
         }
-        if ctx.mutant(Mutant::AppendRemainderStalls) && channel.in_flush_list {
+        if ctx.has_mutant(Mutant::AppendRemainderStalls) && channel.in_flush_list {
             channel.in_flush_list = false;
             ctx.flush_channels.retain(|i| *i != index);
         }
@@ -248,7 +248,7 @@ impl Channels {
         if channel.head.needs_write() {
             channel.write_head(ctx);
         }
-        if ctx.mutant(Mutant::AckOnPersistStart) {
+        if ctx.has_mutant(Mutant::AckOnPersistStart) {
             self.deferred_inputs.push_back((index, Input::Persisted(token)));
         }
         let channel = &mut self.slab[index as usize];
@@ -267,7 +267,7 @@ impl Channels {
     ) {
         let Some(channel) = self.get_by_instance(index, replica_instance) else { return };
         channel.writes_in_flight -= 1;
-        if ctx.mutant(Mutant::AckOnPersistStart) {
+        if ctx.has_mutant(Mutant::AckOnPersistStart) {
             return self.retry_reads(ctx, slots, index);
         }
         self.step(ctx, slots, index, Input::Persisted(token));

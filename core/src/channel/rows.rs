@@ -165,7 +165,7 @@ impl Channel {
         let record = Record::decode(entry.index, row)?;
         self.delete_dedup_row(ctx, scratch, &record);
         ctx.batch().delete(Family::Index, &keys::message_id(self.slot, record.message_id));
-        if ctx.mutant(Mutant::TruncateKeepsAudience) {
+        if ctx.has_mutant(Mutant::TruncateKeepsAudience) {
             return Ok(());
         }
         keys::audience_keys(self.slot, self.channel_no(), &record)
@@ -174,7 +174,7 @@ impl Channel {
     }
 
     fn delete_dedup_row(&self, ctx: &mut Ctx, scratch: &mut BytesMut, record: &Record) {
-        if ctx.mutant(Mutant::TruncateKeepsDedupRows) {
+        if ctx.has_mutant(Mutant::TruncateKeepsDedupRows) {
             return;
         }
         keys::dedup_into(scratch, self.slot, self.channel_no(), &record.from_uid, &record.client_msg_no);

@@ -227,7 +227,7 @@ impl Stream {
                 // A snapshot in the end event takes precedence over the buffered text.
                 let explicit_snapshot = Some((lane.clone(), end_payload.snapshot)).filter(|(_, s)| !s.is_empty());
                 snapshots.extend(explicit_snapshot.or_else(|| snapshot_of(&lane)));
-                if ctx.mutant(Mutant::LostLaneStoredAsEmpty) && snapshots.is_empty() {
+                if ctx.has_mutant(Mutant::LostLaneStoredAsEmpty) && snapshots.is_empty() {
                     snapshots.push((lane.clone(), Bytes::from_static(b"{}")));
                 }
                 LaneChange::End { status, reason: end_payload.reason, error: end_payload.error }
@@ -246,7 +246,7 @@ impl Stream {
             hook_params: job.hook_params(ctx),
             restricted_message_id: job.audience_session.message_id as u64,
         };
-        if ctx.mutant(Mutant::EventAppliedTwice) {
+        if ctx.has_mutant(Mutant::EventAppliedTwice) {
             let event_id = Text::from(alloc::format!("{} of call {}", event.event_id, job.reply_to.id));
             return Some(AppendEvent { event_id, ..command });
         }
@@ -290,7 +290,7 @@ impl Stream {
                 }
             }
             EventKind::End(_) => {
-                if ctx.mutant(Mutant::DeltaAcceptedAfterLaneEnd) {
+                if ctx.has_mutant(Mutant::DeltaAcceptedAfterLaneEnd) {
                     return;
                 }
                 self.lanes.remove(&lane);
@@ -365,7 +365,7 @@ impl Channels {
             }
             self.streams.next_proposal_id += 1;
             self.streams.proposals.insert(proposal_id, message_key.clone());
-            if ctx.mutant(Mutant::DeltaAckedBeforeLaneCheck) && job.kind() == EventKind::Delta {
+            if ctx.has_mutant(Mutant::DeltaAckedBeforeLaneCheck) && job.kind() == EventKind::Delta {
                 job.respond(ctx, Ok((0, LaneStatus::Open)));
             }
             stream.in_flight = Some((proposal_id, job));
@@ -488,7 +488,7 @@ impl Channels {
     fn remove_stream(&mut self, ctx: &mut Ctx, message_key: &MessageKey) {
         let Some(stream) = self.streams.streams.remove(message_key) else { return };
         self.streams.bytes -= stream.bytes();
-        if ctx.mutant(Mutant::StreamBytesLeak) {
+        if ctx.has_mutant(Mutant::StreamBytesLeak) {
             self.streams.bytes += stream.bytes();
         }
         if let Some((_, job)) = stream.in_flight {
@@ -521,7 +521,7 @@ impl Channels {
         let to_remove: Vec<MessageKey> =
             self.streams.streams.iter().filter(|(_, s)| idle(s)).map(|(key, _)| key.clone()).collect();
         to_remove.iter().for_each(|message_key| self.remove_stream(ctx, message_key));
-        if ctx.mutant(Mutant::IdleStreamNotSwept) {
+        if ctx.has_mutant(Mutant::IdleStreamNotSwept) {
             return;
         }
         if !self.streams.streams.is_empty() {

@@ -97,7 +97,7 @@ impl Conns {
     /// reschedules the connection so that other work can run.
     pub fn run(&mut self, ctx: &mut Ctx, id: ConnId) {
         for frames_handled in 0.. {
-            if ctx.mutant(Mutant::BufferedFramesNotDecoded) && frames_handled == ctx.config.page_sizes.drain {
+            if ctx.has_mutant(Mutant::BufferedFramesNotDecoded) && frames_handled == ctx.config.page_sizes.drain {
                 return;
             }
             if frames_handled == ctx.config.page_sizes.drain {
@@ -144,10 +144,7 @@ impl Conns {
                 DecodeResult::InvalidRequest(error) => self.on_request_error(ctx, id, &error),
                 DecodeResult::Violation(violation) => {
                     if conn.state == ConnState::AwaitConnect {
-                        ctx.observe(Observation::InvalidHandshake {
-                            conn: id,
-                            description: "malformed CONNECT",
-                        });
+                        ctx.observe(Observation::InvalidHandshake { conn: id, description: "malformed CONNECT" });
                     }
                     ctx.counters.violations += 1;
                     ctx.observe(Observation::ProtocolViolation { conn: id, violation });
@@ -254,7 +251,7 @@ impl Conns {
     /// Handles a new block of message IDs becoming durable, and resumes the connections that were waiting for an ID.
     pub fn on_id_block_reserved(&mut self, ctx: &mut Ctx) {
         self.ids.on_reserved();
-        if ctx.mutant(Mutant::OnlyOneIdWaiterWoken) {
+        if ctx.has_mutant(Mutant::OnlyOneIdWaiterWoken) {
             self.id_waiters.truncate(1);
         }
         for id in core::mem::take(&mut self.id_waiters) {

@@ -75,7 +75,7 @@ impl LagState {
 
     /// Decides how to handle a pushed message, and records it as missed if it must be delivered later.
     pub fn on_delivery(&mut self, ctx: &mut Ctx, delivery: &Delivery) -> DeliveryDecision {
-        if ctx.mutant(Mutant::LaggingThresholdIgnored) {
+        if ctx.has_mutant(Mutant::LaggingThresholdIgnored) {
             return DeliveryDecision::Write;
         }
         // The page in flight may be one large message, and the output buffer may not have space for a second one.
@@ -87,7 +87,7 @@ impl LagState {
             return if lagging { DeliveryDecision::Withhold } else { DeliveryDecision::Write };
         }
         let has_missed = self.missed.contains_key(&delivery.channel);
-        if ctx.mutant(Mutant::PushOvertakesCatchUp) && !lagging && fits {
+        if ctx.has_mutant(Mutant::PushOvertakesCatchUp) && !lagging && fits {
             return DeliveryDecision::Write;
         }
         if !lagging && fits && !has_missed {
@@ -184,7 +184,7 @@ impl Conns {
         } else {
             self.lagging_count -= 1;
         }
-        if ctx.mutant(Mutant::CatchUpNotStartedOnDrain) && !lagging {
+        if ctx.has_mutant(Mutant::CatchUpNotStartedOnDrain) && !lagging {
             return;
         }
         if conn.state == ConnState::Active {
@@ -232,10 +232,10 @@ impl Conns {
         }
         (lag.failed_reads, lag.retry_at) = (0, None);
         let mut deliveries = lag.complete_page(response.records);
-        if ctx.mutant(Mutant::CatchUpSkipsFirst) && !deliveries.is_empty() {
+        if ctx.has_mutant(Mutant::CatchUpSkipsFirst) && !deliveries.is_empty() {
             deliveries.remove(0);
         }
-        if ctx.mutant(Mutant::CatchUpStopsAtExpired) && deliveries.is_empty() {
+        if ctx.has_mutant(Mutant::CatchUpStopsAtExpired) && deliveries.is_empty() {
             return;
         }
         for delivery in &deliveries {

@@ -392,7 +392,7 @@ impl Conns {
 
     /// Ends the handshake, and unregisters the connection from the user authority if it may be registered there.
     fn end_session(&mut self, ctx: &mut Ctx, id: ConnId) {
-        if ctx.mutant(Mutant::UnauthenticatedCountLeak)
+        if ctx.has_mutant(Mutant::UnauthenticatedCountLeak)
             && let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating)
         {
             conn.handshake.iter_mut().for_each(|h| h.network = None);
@@ -418,7 +418,7 @@ impl Conns {
         conn.lag = None;
         self.lagging_count -= usize::from(core::mem::take(&mut conn.lagging));
         if conn.pending_ack_count > 0 {
-            ctx.orphan_forwards(id);
+            ctx.on_conn_closed_with_sends(id);
         }
         conn.pending_acks.clear();
         (conn.pending_ack_count, conn.pending_ack_bytes) = (0, 0);
@@ -435,7 +435,7 @@ impl Conns {
         if conn.state == ConnState::Closing {
             return;
         }
-        if ctx.mutant(Mutant::OutputLostOnClose) {
+        if ctx.has_mutant(Mutant::OutputLostOnClose) {
             self.map.get_mut(&id).into_iter().for_each(|conn| conn.frames.clear());
         }
         self.record_disconnect(ctx, id, Some(reason));
@@ -607,14 +607,14 @@ impl Conns {
             return;
         }
         conn.state = ConnState::Draining(reason);
-        if ctx.mutant(Mutant::UnackedBytesLeakOnKick) {
+        if ctx.has_mutant(Mutant::UnackedBytesLeakOnKick) {
             conn.unacked = UnackedRecvs::default();
         }
         self.retries.release(&mut conn.unacked);
         conn.lag = None;
         let format = conn.wire_format();
         conn.deadline = ctx.now.mono + close_delay;
-        if ctx.mutant(Mutant::KickSkipsCloseDelay) {
+        if ctx.has_mutant(Mutant::KickSkipsCloseDelay) {
             conn.deadline = ctx.now.mono;
         }
         if let Some(text) = disconnect {
@@ -668,7 +668,7 @@ impl Conns {
         let was_full = c.is_at_pending_ack_limit();
         c.pending_ack_count -= 1;
         c.pending_ack_bytes -= payload_bytes;
-        if ctx.mutant(Mutant::RejectedSendBytesLeak) && reason != ReasonCode::SUCCESS {
+        if ctx.has_mutant(Mutant::RejectedSendBytesLeak) && reason != ReasonCode::SUCCESS {
             c.pending_ack_bytes += payload_bytes;
         }
         while c.pending_acks.front().is_some_and(|pending| pending.acked) {
@@ -680,7 +680,7 @@ impl Conns {
             ctx.counters.sendacks_refused += 1;
         }
         self.put_send_ack(ctx, conn, &ack, format);
-        if ctx.mutant(Mutant::FullConnectionNotResumed) && was_full {
+        if ctx.has_mutant(Mutant::FullConnectionNotResumed) && was_full {
             return;
         }
         if was_full {

@@ -87,7 +87,7 @@ impl Conns {
     /// Closes the connections with the largest output buffers until the total is within the limit.
     #[inline]
     pub(super) fn enforce_output_buffer_limit(&mut self, ctx: &mut Ctx) {
-        if ctx.mutant(Mutant::OutputBufferUnbounded) {
+        if ctx.has_mutant(Mutant::OutputBufferUnbounded) {
             return;
         }
         while let Some(id) = self.output_buffers.largest_if_over_limit() {

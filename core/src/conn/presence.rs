@@ -239,7 +239,7 @@ impl Conns {
     /// Closes the connections that have been without a slot leader or a quorum for too long. The closes are spread over
     /// time so that the clients do not all reconnect at once.
     pub fn close_partitioned(&mut self, ctx: &mut Ctx) {
-        if ctx.mutant(Mutant::PartitionedNodeKeepsClients) {
+        if ctx.has_mutant(Mutant::PartitionedNodeKeepsClients) {
             return;
         }
         let (now, presence) = (ctx.now.mono, &mut self.presence);

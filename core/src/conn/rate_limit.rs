@@ -157,7 +157,7 @@ impl Conns {
             conn.pause = None;
         } else {
             pause.resume_at = Instant::NEVER;
-            if ctx.mutant(Mutant::RateLimitPauseNeverEnds) {
+            if ctx.has_mutant(Mutant::RateLimitPauseNeverEnds) {
                 pause.resume_at = pause.until;
             }
         }

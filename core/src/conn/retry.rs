@@ -147,7 +147,7 @@ impl UnackedRecvs {
 impl Conns {
     /// Handles a RECVACK: stops retrying the message and, for a command, records the acknowledgment in the user's slot.
     pub(super) fn on_recv_ack(&mut self, ctx: &mut Ctx, id: ConnId, message_id: i64) {
-        if ctx.mutant(Mutant::RecvackIgnored) {
+        if ctx.has_mutant(Mutant::RecvackIgnored) {
             return;
         }
         let Some(conn) = self.map.get_mut(&id) else { return };
@@ -188,7 +188,7 @@ impl Conns {
             // The entry may also have been scheduled to retry a failed catch-up read.
             self.catch_up(ctx, id);
         }
-        if ctx.mutant(Mutant::RecvRetryTimerNotArmed) && self.retries.queue.len() == 1 {
+        if ctx.has_mutant(Mutant::RecvRetryTimerNotArmed) && self.retries.queue.len() == 1 {
             return handled;
         }
         let next = self.retries.queue.first().map_or(Instant::NEVER, |(due, _)| *due);

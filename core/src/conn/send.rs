@@ -42,7 +42,7 @@ impl CachedSendBan {
             return cached;
         }
         let leader = ctx.leader_for_key(uid);
-        if ctx.mutant(Mutant::RemoteSendBanDelayed) && self.banned.is_some() && !ctx.is_local(leader.shard) {
+        if ctx.has_mutant(Mutant::RemoteSendBanDelayed) && self.banned.is_some() && !ctx.is_local(leader.shard) {
             return self.banned;
         }
         let lease_valid = ctx.check_lease(leader.shard.node());
@@ -164,14 +164,14 @@ impl Conns {
             let size = event.size();
             if event.deadline <= ctx.now.mono {
                 // The connection's timer sends the SENDACK for the timeout.
-                ctx.fail_unforwarded(&event);
+                ctx.on_unforwarded_send_failed(&event);
             } else if let Some(event) = self.try_forward(ctx, &mut queue.ban, event) {
                 queue.events.push_front(event);
                 break;
             }
             self.send_queues.bytes -= size;
             handled += 1;
-            if ctx.mutant(Mutant::UserQueueStalls) {
+            if ctx.has_mutant(Mutant::UserQueueStalls) {
                 break;
             }
         }
@@ -188,7 +188,7 @@ impl Conns {
         queue.ban.banned = banned;
         if let Some(event) = queue.events.pop_front_if(|_| banned.is_none()) {
             self.send_queues.bytes -= event.size();
-            ctx.fail_unforwarded(&event);
+            ctx.on_unforwarded_send_failed(&event);
             ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
         }
         ctx.run_queue.push_back(RunKey::Sends(id));

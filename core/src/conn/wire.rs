@@ -191,7 +191,7 @@ impl Conns {
     /// response first.
     pub(super) fn on_unexpected_frame(&mut self, ctx: &mut Ctx, id: ConnId, request_id: &Text) {
         if !request_id.is_empty() {
-            self.put_error(ctx, id, request_id, 0, &"a session begins with connect, and with one only");
+            self.put_error(ctx, id, request_id, 0, &"send exactly one connect, as the first request");
         }
         self.close_for_violation(ctx, id);
     }

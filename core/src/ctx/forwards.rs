@@ -196,7 +196,7 @@ impl SendWindow {
 
     /// Rejects the waiting SENDs after a SEND in this window got `RateLimit`.
     fn on_rate_limited(&mut self, ctx: &mut Ctx) {
-        if ctx.mutant(Mutant::RetryLoopAfterRateLimit) {
+        if ctx.has_mutant(Mutant::RetryLoopAfterRateLimit) {
             return;
         }
         self.rate_limited_up_to = ctx.forwards.last_number;
@@ -270,7 +270,7 @@ impl SendWindow {
         if self.sent > 0 || (route == self.route && self.retry_at > Some(now)) {
             return false;
         }
-        if ctx.mutant(Mutant::RetriesOutOfOrder) {
+        if ctx.has_mutant(Mutant::RetriesOutOfOrder) {
             self.sends.make_contiguous().reverse();
         }
         self.attempt = self.attempt.wrapping_add(1);
@@ -315,11 +315,11 @@ impl SendWindow {
                 epoch,
                 message_id,
             });
-            if ctx.mutant(Mutant::ResendChangesClientMsgNo) && send.outcome_unknown {
+            if ctx.has_mutant(Mutant::ResendChangesClientMsgNo) && send.outcome_unknown {
                 event.client_msg_no = Text::from(alloc::format!("{}", event.message_id));
             }
             ctx.counters.sends_retried += u64::from(core::mem::replace(&mut send.was_sent, true));
-            if ctx.mutant(Mutant::ForwardTwice) {
+            if ctx.has_mutant(Mutant::ForwardTwice) {
                 ctx.send_attempt(leader, event.clone());
             }
             ctx.send_attempt(leader, event);
@@ -440,14 +440,14 @@ impl Ctx {
     }
 
     /// Records that a connection closed with unacked SENDs. See [`Orphans`].
-    pub fn orphan_forwards(&mut self, conn: ConnId) {
+    pub fn on_conn_closed_with_sends(&mut self, conn: ConnId) {
         if !self.config.is_standalone() {
             self.forwards.orphans.on_conn_closed(self.now.mono, conn);
         }
     }
 
     /// Records that a SEND failed before it was forwarded. See [`Orphans`].
-    pub fn fail_unforwarded(&mut self, event: &SendEvent) {
+    pub fn on_unforwarded_send_failed(&mut self, event: &SendEvent) {
         if !self.config.is_standalone() {
             self.forwards.orphans.on_send_failed(self.now.mono, event);
         }

@@ -52,7 +52,7 @@ impl Ctx {
     /// Returns whether an earlier SEND of the same attempt as `event` was not accepted.
     pub fn is_after_gap(&mut self, event: &SendEvent) -> bool {
         let Some(Forward { window, attempt, position, .. }) = event.forward else { return false };
-        if self.mutant(Mutant::SendAcceptedAfterGap) {
+        if self.has_mutant(Mutant::SendAcceptedAfterGap) {
             return false;
         }
         self.gaps.rotate(self.now.mono);

@@ -69,7 +69,7 @@ impl Ctx {
     /// Drops the link state and the credit windows of `process` after its link went down.
     pub fn close_credit_windows(&mut self, process: ShardAddr) {
         self.shard_links.on_link_down(process.node());
-        if self.mutant(Mutant::CreditLeakOnReconnect) {
+        if self.has_mutant(Mutant::CreditLeakOnReconnect) {
             let mut process_windows = self
                 .credit_windows
                 .iter()

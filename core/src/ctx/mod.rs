@@ -256,7 +256,7 @@ impl Ctx {
     #[inline]
     #[must_use]
     #[allow(clippy::missing_const_for_fn, unused_variables, clippy::unused_self)]
-    pub fn mutant(&self, mutant: Mutant) -> bool {
+    pub fn has_mutant(&self, mutant: Mutant) -> bool {
         #[cfg(feature = "mutants")]
         return self.config.mutant == Some(mutant);
         #[cfg(not(feature = "mutants"))]
@@ -266,7 +266,7 @@ impl Ctx {
     /// Returns `mutated` if `mutant` is enabled, and `correct` otherwise. See [`crate::mutants`].
     #[inline]
     pub fn mutate<T>(&self, mutant: Mutant, correct: T, mutated: T) -> T {
-        if self.mutant(mutant) { mutated } else { correct }
+        if self.has_mutant(mutant) { mutated } else { correct }
     }
 
     /// Returns the address of this shard.
@@ -476,7 +476,7 @@ impl Ctx {
             // The next batch will probably have a similar size.
             let next = WriteBatch::with_capacity(self.batch.bytes().min(limits::BATCH_RESERVE_MAX));
             let batch = core::mem::replace(&mut self.batch, next);
-            if self.mutant(Mutant::WaitersCompletedByPreviousBatch)
+            if self.has_mutant(Mutant::WaitersCompletedByPreviousBatch)
                 && let Some(StoreOp::Persist(earlier)) =
                     self.persists_in_flight.back().and_then(|(op, _)| self.ops.get_mut(op))
             {
@@ -545,7 +545,7 @@ impl Ctx {
             }
             (Some(StoreOp::Load(waiters)), Completion::Loaded(result)) => {
                 self.loads_in_flight -= 1;
-                if self.mutant(Mutant::FailedLoadLeak) && result.is_err() {
+                if self.has_mutant(Mutant::FailedLoadLeak) && result.is_err() {
                     self.loads_in_flight += 1;
                 }
                 match result {

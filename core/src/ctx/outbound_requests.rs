@@ -234,7 +234,7 @@ impl Ctx {
     /// Handles an attempt that will get no response. The request is retried if its policy allows that, and fails
     /// otherwise.
     fn on_attempt_lost(&mut self, number: u64) {
-        if self.mutant(Mutant::LeaderRequestLost) {
+        if self.has_mutant(Mutant::LeaderRequestLost) {
             self.outbound_requests.remove(number);
         }
         let Some((pending, _)) = self.outbound_requests.requeue(number) else { return };
@@ -293,7 +293,7 @@ impl Ctx {
     }
 
     fn on_request_rejected(&mut self, number: u64, reason: RejectReason) {
-        if self.mutant(Mutant::RedirectLoop)
+        if self.has_mutant(Mutant::RedirectLoop)
             && matches!(reason, RejectReason::Moved(_) | RejectReason::NoLeader)
             && let Some(pending) = self.outbound_requests.pending.get_mut(&number)
             && let Some(route) = self.outbound_requests.queues.get(&pending.queue_key).map(|queue| queue.route)

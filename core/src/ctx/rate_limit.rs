@@ -83,7 +83,7 @@ impl RateLimiter {
 impl Ctx {
     /// Notifies the owner of `conn` to stop decoding its frames until `until`. System accounts are never throttled.
     pub fn throttle(&mut self, uid: &Text, conn: ConnRef, until: Instant) {
-        if self.mutant(Mutant::RateLimitIgnored) {
+        if self.has_mutant(Mutant::RateLimitIgnored) {
             return;
         }
         if !self.is_system_uid(uid) {

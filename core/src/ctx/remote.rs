@@ -16,7 +16,7 @@ impl Ctx {
         if let Some((trace, batch)) = self.trace_msg(self.me, to, &msg) {
             self.observe(Observation::ShardMsgSent(trace, batch.into()));
         }
-        if self.mutant(Mutant::ShardMsgToWrongIncarnation)
+        if self.has_mutant(Mutant::ShardMsgToWrongIncarnation)
             && let Some(process) = self.linked_process(to.node())
         {
             return self.shard_links.send(process.with_shard(to.id()), msg);
@@ -29,7 +29,7 @@ impl Ctx {
     /// Returns `None` if the frame does not complete a batch. An unreadable or invalid batch also gives `None` and
     /// fails the link.
     pub fn receive_remote(&mut self, node: NodeId, frame: &Bytes) -> Option<(ShardAddr, Vec<ShardMsg>)> {
-        if self.mutant(Mutant::FragmentLost) {
+        if self.has_mutant(Mutant::FragmentLost) {
             self.shard_links.discard_fragments();
         }
         let ReceivedBatch { from, clocks, batch } = self.shard_links.receive(self.now.mono, node, frame)?;

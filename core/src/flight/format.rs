@@ -66,15 +66,15 @@ enum StoredItem<I> {
 pub enum RecordingItem {
     /// The shard handled an input.
     Handled {
-    /// The time that was passed to `Shard::handle`.
-    now: Now,
-    /// The input that was handled.
-    input: RecordedInput,
+        /// The time that was passed to `Shard::handle`.
+        now: Now,
+        /// The input that was handled.
+        input: RecordedInput,
     },
     /// The runtime drained the shard's outputs.
     Drained {
-    /// The [`OutputHash`](super::OutputHash) of the drained outputs.
-    hash: u64,
+        /// The [`OutputHash`](super::OutputHash) of the drained outputs.
+        hash: u64,
     },
 }
 
@@ -160,7 +160,11 @@ impl fmt::Display for RecordingError {
         match self {
             Self::NotARecording => f.write_str("the file is not a flight recording"),
             Self::UnsupportedFormat(n) => {
-                write!(f, "the recording has format {n}, but this version reads format {FORMAT}; use the version that wrote it")
+                write!(
+                    f,
+                    "the recording has format {n}, but this version reads format {FORMAT}; use the version that \
+                     wrote it"
+                )
             }
             Self::WrongKey => f.write_str(
                 "recorder.key does not match this recording; put the key from the same run next to the recording files",

@@ -110,13 +110,18 @@ impl fmt::Display for ReplayError {
             Self::OutputMismatch { shard, item_index, now, recorded, replayed, outputs } => {
                 write!(
                     f,
-                    "shard {shard}, item {item_index}, {} ns: output hash mismatch (recorded {recorded:016x}, replayed {replayed:016x}); replayed outputs:",
+                    "shard {shard}, item {item_index}, {} ns: output hash mismatch (recorded {recorded:016x}, \
+                     replayed {replayed:016x}); replayed outputs:",
                     now.mono.0
                 )?;
                 outputs.iter().try_for_each(|o| write!(f, "\n  {o}"))
             }
             Self::MissingShardMsg { shard, item_index, from, ordinal } => {
-                write!(f, "shard {shard}, item {item_index}: the replay of shard {from} did not produce shard message {ordinal}")
+                write!(
+                    f,
+                    "shard {shard}, item {item_index}: the replay of shard {from} did not produce shard message \
+                     {ordinal}"
+                )
             }
         }
     }

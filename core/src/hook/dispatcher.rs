@@ -110,13 +110,13 @@ impl HookDispatcher {
     pub fn on_presence_rebuilt(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
             for uid in users.uids().filter(|uid| ctx.leader_for_key(uid).slot == slot) {
-                if ctx.mutant(Mutant::StatusFlapsOnFailover) {
+                if ctx.has_mutant(Mutant::StatusFlapsOnFailover) {
                     updates.add_status(ctx, self.config.feed.to, uid.clone(), None);
                 }
                 let conns = users.online_conns(uid).map(|p| (p.conn, p.device_flag)).collect();
                 updates.add_status_resync(ctx, self.config.feed.to, uid.clone(), conns);
             }
-            if ctx.mutant(Mutant::OnlineAfterCrash) {
+            if ctx.has_mutant(Mutant::OnlineAfterCrash) {
                 return;
             }
             self.reported_conns_scan.request_scan(slot);
@@ -257,7 +257,7 @@ impl HookDispatcher {
     /// Starts as many regular calls as the throttle allows. Returns the time at which to try again, or `NEVER`.
     fn start_calls(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates) -> Instant {
         let now = ctx.now.mono;
-        if ctx.mutant(Mutant::PoisonBlocksFeed)
+        if ctx.has_mutant(Mutant::PoisonBlocksFeed)
             && self.tasks.by_id.values().any(|state| state.poison_failures.is_some())
         {
             return Instant::NEVER;
@@ -424,16 +424,14 @@ impl HookDispatcher {
         is_probe: bool,
     ) {
         for (task_id, count) in &parts {
-            let state = self.tasks.by_id.get_mut(task_id).expect("task must exist: its items were just added to the call");
+            let state =
+                self.tasks.by_id.get_mut(task_id).expect("task must exist: its items were just added to the call");
             // Two concurrent calls with items of one task could arrive in any order.
             debug_assert!(!state.in_call && *count > 0, "task is already in a call, or has no items in this call");
             // Otherwise the next leader would deliver the abandoned items after these.
-            debug_assert!(
-                !state.is_awaiting_dead_letter(),
-                "call started before the task's dead letter was recorded"
-            );
+            debug_assert!(!state.is_awaiting_dead_letter(), "call started before the task's dead letter was recorded");
             state.in_call = true;
-            if ctx.mutant(Mutant::HookCursorAdvancedBeforeResult) {
+            if ctx.has_mutant(Mutant::HookCursorAdvancedBeforeResult) {
                 state.record_change(ctx, updates, |name| HookChange::MarkDelivered {
                     name,
                     up_to: state.items[count - 1].0,

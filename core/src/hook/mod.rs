@@ -216,7 +216,7 @@ impl Feeds {
 }
 
 /// The result that is assumed for a call that has timed out.
-const TIMED_OUT: HookResult = HookResult::Failed(Text::from_static("no answer in time"));
+const TIMED_OUT: HookResult = HookResult::Failed(Text::from_static("call timed out"));
 
 /// Returns the error text of a failed call for operators. The text is never empty and has at most `HOOK_ERROR_MAX`
 /// bytes.
@@ -226,6 +226,6 @@ fn error_text(result: &HookResult) -> Text {
             let end = (0..=message.len().min(limits::HOOK_ERROR_MAX)).rfind(|offset| message.is_char_boundary(*offset));
             Text::from(&message[..end.unwrap_or(0)])
         }
-        _ => Text::from_static("the answer does not fit the call"),
+        _ => Text::from_static("unexpected response for this call"),
     }
 }

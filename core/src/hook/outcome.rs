@@ -48,7 +48,9 @@ impl HookDispatcher {
             self.tasks.counts.accepted += count as u64;
             let Some(state) = self.tasks.by_id.get_mut(&task_id) else { continue };
             (state.in_call, state.poison_failures) = (false, None);
-            if ctx.mutant(Mutant::AcceptedHookItemsRetried) && self.throttle.call_backoff.is_failing() && !call.is_probe
+            if ctx.has_mutant(Mutant::AcceptedHookItemsRetried)
+                && self.throttle.call_backoff.is_failing()
+                && !call.is_probe
             {
                 self.tasks.requeue(task_id);
                 continue;
@@ -148,13 +150,13 @@ impl HookDispatcher {
             return;
         }
         state.dead_lettered_to = up_to;
-        if ctx.mutant(Mutant::DeadLetterNotAwaited) {
+        if ctx.has_mutant(Mutant::DeadLetterNotAwaited) {
             state.dead_lettered_to = 0;
         }
-        if ctx.mutant(Mutant::DeadLetterNotStored) {
+        if ctx.has_mutant(Mutant::DeadLetterNotStored) {
             state.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
         }
-        let corruption_error = Text::from_static("it is damaged on disk: `wukongim check-data` tells more");
+        let corruption_error = Text::from_static("message is corrupt on disk; run `wukongim check-data` for details");
         let error = if cause == DeadLetterCause::Unreadable { corruption_error } else { self.error.clone() };
         state.record_change(ctx, updates, |name| HookChange::MoveToDeadLetter {
             name,

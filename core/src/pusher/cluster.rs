@@ -113,7 +113,7 @@ fn push_size(push: &SlotPush) -> usize {
 /// Messages that are not stored are never outdated, because they have no order to preserve and would not be
 /// redelivered.
 pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -> bool {
-    if ctx.mutant(Mutant::OldAuthorityDelivers) {
+    if ctx.has_mutant(Mutant::OldAuthorityDelivers) {
         return false;
     }
     epoch < ctx.routes.get(slot).epoch && delivery.record.seq > 0
@@ -270,7 +270,7 @@ impl ClusterPusher {
             }
         }
         let local_owners = owners.iter().filter(|owner| ctx.is_local(**owner)).count();
-        if ctx.mutant(Mutant::AcceptedBeforeOwner) {
+        if ctx.has_mutant(Mutant::AcceptedBeforeOwner) {
             let slots = push.recipients.iter().map(|entry| entry.slot).collect();
             send_push_ack(ctx, from, push.id, slots, PushOutcome::Accepted, offline_recipients);
             return local_owners;

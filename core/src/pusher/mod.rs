@@ -79,7 +79,7 @@ impl Pusher {
         if online >= limits::RECIPIENTS_PER_RATE_UNIT {
             report_fan_out(ctx, &push.deliveries, online);
         }
-        if ctx.mutant(Mutant::OfflinePushCreditLeak) && last_queue.is_none() {
+        if ctx.has_mutant(Mutant::OfflinePushCreditLeak) && last_queue.is_none() {
             return ctx.respond(
                 reply_to.shard,
                 ShardResponse::PushAccepted { channel: reply_to.id, number, offline: offline_recipients },

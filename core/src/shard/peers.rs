@@ -71,7 +71,7 @@ impl Shard {
         if let Err(error) = self.ctx.links.receive(node, incarnation, frame, &mut items) {
             self.ctx.observe(Observation::PeerFrameInvalid { node, error });
         }
-        if self.ctx.mutant(Mutant::BulkCreditLeak) {
+        if self.ctx.has_mutant(Mutant::BulkCreditLeak) {
             self.ctx.links.withhold_bulk_credit();
         }
         for item in items.drain(..) {

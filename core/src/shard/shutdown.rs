@@ -54,7 +54,7 @@ impl Shard {
     pub(super) fn close_clients(&mut self) {
         self.outbox.start_shutdown();
         self.conns.shut_down(&mut self.ctx, false);
-        if self.ctx.mutant(Mutant::ShutdownDropsPendingAcks) {
+        if self.ctx.has_mutant(Mutant::ShutdownDropsPendingAcks) {
             self.conns.shut_down(&mut self.ctx, true);
         }
     }

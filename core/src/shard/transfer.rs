@@ -19,9 +19,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 const TARGET_NOT_READY: Refusal =
-    Refusal::invalid("that node is unreachable, stopping or catching up: try again when it is ready");
+    Refusal::invalid("the target node is unreachable, shutting down or catching up: retry when it is ready");
 const TRANSFER_TIMED_OUT: Refusal =
-    Refusal::invalid("that node has not taken the slot over in time: see who leads it, and try again");
+    Refusal::invalid("the leadership transfer timed out: check which node leads the slot, then retry");
 
 /// The phases of a transfer, in order. The order matters because API calls depend on SENDs, and both depend on other
 /// leader requests.

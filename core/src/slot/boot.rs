@@ -278,7 +278,7 @@ impl Slots {
         if more && let (Some(slot), Some((last, _))) = (self.slots.get_mut(&id), rows.last()) {
             slot.start_dirty_scan(ctx, Some(last.clone()));
         }
-        if ctx.mutant(Mutant::DirtyPageSkipsFirst) && more {
+        if ctx.has_mutant(Mutant::DirtyPageSkipsFirst) && more {
             return rows.iter().skip(1).filter_map(|(key, _)| keys::parse_channel(key)).collect();
         }
         rows.iter().filter_map(|(key, _)| keys::parse_channel(key)).collect()

@@ -69,7 +69,7 @@ impl ClusterSlot {
     /// markers would accumulate.
     pub fn on_leadership_won(&self, ctx: &mut Ctx, slots: &mut Slots) {
         let mut local = Box::new(self.local.clone());
-        if ctx.mutant(Mutant::NewLeaderOverwritesSettings) && self.stored.is_some() {
+        if ctx.has_mutant(Mutant::NewLeaderOverwritesSettings) && self.stored.is_some() {
             local.revision += 1;
         }
         // The proposal fails only if leadership is lost again. The next leader then makes its own proposal.

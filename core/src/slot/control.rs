@@ -138,12 +138,12 @@ impl Controller {
         self.retry_at
     }
 
-    fn mutant(&self, mutant: RaftMutant) -> bool {
+    fn has_mutant(&self, mutant: RaftMutant) -> bool {
         cfg!(feature = "mutants") && self.mutant == Some(mutant)
     }
 
     fn mutate<T>(&self, mutant: RaftMutant, correct: T, mutated: T) -> T {
-        if self.mutant(mutant) { mutated } else { correct }
+        if self.has_mutant(mutant) { mutated } else { correct }
     }
 
     /// Handles the current assignment after it changed or after a proposal was rejected as stale.
@@ -300,7 +300,7 @@ impl Controller {
 
     fn send_fences(&mut self) {
         let epoch = self.assignment.epoch;
-        if self.mutant(RaftMutant::FenceSkipped) {
+        if self.has_mutant(RaftMutant::FenceSkipped) {
             return self.choose_leader_unfenced();
         }
         for to in self.members() {
@@ -382,7 +382,7 @@ impl Controller {
     fn step_toward_desired(&mut self) -> bool {
         let a = Arc::clone(&self.assignment);
         let (generation, epoch) = (a.generation, a.epoch);
-        if self.mutant(RaftMutant::LeaveJointEarly) && !a.voters_out.is_empty() {
+        if self.has_mutant(RaftMutant::LeaveJointEarly) && !a.voters_out.is_empty() {
             self.propose(AssignCommand::LeaveJoint { generation, epoch });
             return true;
         }

@@ -54,7 +54,7 @@ impl Slot {
             // never completes.
             return self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Ok(false) });
         }
-        if ctx.mutant(Mutant::SnapshotFirstChunkOnly) && offset > 0 {
+        if ctx.has_mutant(Mutant::SnapshotFirstChunkOnly) && offset > 0 {
             rows.clear();
         }
         if offset == 0 {

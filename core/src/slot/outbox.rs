@@ -11,7 +11,7 @@ use crate::ids::{Address, ChannelKey, SlotId, channel, channel_type, slot_of};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::reclaim::mark_unread;
+use crate::reclaim::mark_unscanned;
 use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResponse};
 use crate::store::lists::{MembershipChange, OutboxEntry};
 use crate::store::rows::RowFormat;
@@ -166,9 +166,9 @@ impl Outbox {
             return self.start_entries(ctx);
         };
         if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_numbered(key)) {
-            mark_unread(&mut self.unread, slot, last + 1);
+            mark_unscanned(&mut self.unread, slot, last + 1);
         }
-        if ctx.mutant(Mutant::OutboxFirstPageOnly) {
+        if ctx.has_mutant(Mutant::OutboxFirstPageOnly) {
             self.unread.remove(&slot);
         }
         for (key, row) in rows {
@@ -313,7 +313,7 @@ fn send_part(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut PendingEntry, 
 pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: MembershipsRequest) {
     let MembershipsRequest { reply_to, slot, channel, join, uids } = request;
     let now_ms = ctx.now.wall.0;
-    if ctx.mutant(Mutant::OutboxCompletedBeforeCommit) {
+    if ctx.has_mutant(Mutant::OutboxCompletedBeforeCommit) {
         on_recorded(ctx, reply_to, &Outcome::Done);
     }
     let membership_change = ctx.mutate(Mutant::JoinIgnoresLastSeq, join, MembershipChange { last_seq: 0, ..join });

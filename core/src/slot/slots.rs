@@ -721,7 +721,8 @@ impl Slot {
     }
 
     fn on_applied_persisted(&mut self, ctx: &mut Ctx, outcomes: &mut VecDeque<(SlotWaiter, Outcome)>) {
-        let (applied, written) = self.persists_in_flight.pop_front().expect("a write of applied rows completed, but none was in flight");
+        let (applied, written) =
+            self.persists_in_flight.pop_front().expect("a write of applied rows completed, but none was in flight");
         for key in &written {
             self.overlay.on_persisted(key);
         }

@@ -308,7 +308,7 @@ impl Slot {
         let Ok((rows, more)) = QueryResult::page(results) else { return };
         let last = rows.last().map(|(k, _)| k.clone()).filter(|_| more);
         let end = last.map_or_else(|| keys::applied_rows_range(self.id).1, |k| keys::after(&k));
-        if ctx.mutant(Mutant::SnapshotNewerThanBase) {
+        if ctx.has_mutant(Mutant::SnapshotNewerThanBase) {
             sending.preimages.clear();
         }
         let (bytes, reached_end) = sending.build_chunk(rows, &end, chunk_rows_max(ctx) as usize);
@@ -391,7 +391,10 @@ mod tests {
         sending.save_preimage(&key("s1x"), Some(&key("later")));
         let page = [("s1a", "same"), ("s1b", "newest"), ("s1c", "made since")];
         let (chunk, _) = sending.build_chunk(rows(&page).into_iter().collect(), &key("s1d"), 3);
-        assert_eq!(decode_chunk(&chunk).expect("the chunk is valid"), [(key("a"), key("same")), (key("b"), key("old"))]);
+        assert_eq!(
+            decode_chunk(&chunk).expect("the chunk is valid"),
+            [(key("a"), key("same")), (key("b"), key("old"))]
+        );
         let next = chunk.len() as u64;
         assert!(
             matches!(sending.seek(0), SeekResult::Current) && matches!(sending.seek(next + 1), SeekResult::Unknown)

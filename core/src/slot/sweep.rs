@@ -116,7 +116,7 @@ impl ListSweeper {
     pub fn on_obsolete_lists(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
         let (jobs, next) = reclaim::parse_list_page(slot, results).unwrap_or((Vec::new(), Some(0)));
         if let Some(from) = next {
-            reclaim::mark_unread(&mut self.unread, slot, from);
+            reclaim::mark_unscanned(&mut self.unread, slot, from);
             self.reclaimer.schedule_retry(ctx);
         }
         for job in jobs {

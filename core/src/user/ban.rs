@@ -17,7 +17,7 @@ pub fn load_send_ban(ctx: &mut Ctx, reply_to: ConnRef, uid: &Text) {
 
 /// Responds to `reply_to` with the send ban from the loaded user record. If the load failed (`results` is `None`) or
 /// the record is corrupt, the response has `banned: None`.
-pub fn on_record(ctx: &mut Ctx, reply_to: ConnRef, results: Option<Vec<QueryResult>>) {
+pub fn on_record_loaded(ctx: &mut Ctx, reply_to: ConnRef, results: Option<Vec<QueryResult>>) {
     let record = QueryResult::decode_row::<ChannelRecord>(results.and_then(|f| f.into_iter().next())).ok();
     let banned = record.map(|record| record.is_some_and(|r| r.flags.send_ban));
     ctx.respond(reply_to.shard, ShardResponse::SendBan { conn: reply_to.id, banned });

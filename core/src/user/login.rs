@@ -58,7 +58,7 @@ impl Users {
         if !self.is_owner_synced(slot, conn.shard) {
             return;
         }
-        if ctx.mutant(Mutant::UnconfirmedToken) {
+        if ctx.has_mutant(Mutant::UnconfirmedToken) {
             return self.log_in(ctx, slots, event);
         }
         if self.awaiting_quorum.len() >= limits::LOGINS_MAX {
@@ -266,7 +266,7 @@ fn decide_login(
     let mut level = login.level;
     if login.check_token {
         let slot = slot_of(&event.uid, ctx.config.slots);
-        if ctx.mutant(Mutant::UnreadableLoginRowLeak) && unreadable {
+        if ctx.has_mutant(Mutant::UnreadableLoginRowLeak) && unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
         // Call this even if the load failed, because it also unpins the row.

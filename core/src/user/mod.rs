@@ -112,7 +112,7 @@ impl Users {
         self.awaiting_quorum.remove(&conn);
         self.remove_from_resync(ctx.leader_for_key(uid).slot, conn);
         let Some(index) = self.by_uid.get(uid).copied() else { return };
-        if ctx.mutant(Mutant::LoginCompletesAfterClose)
+        if ctx.has_mutant(Mutant::LoginCompletesAfterClose)
             && self.login_ids_of_user(index).any(|login_id| self.logins[&login_id].event.conn == conn)
         {
             return;

@@ -275,7 +275,7 @@ impl Users {
             ctx.notify(owner, Notification::Registered { slot, epoch: next_login_seq.epoch, missed });
         }
         entries.sort_by_key(|(_, entry)| entry.login_seq);
-        if ctx.mutant(Mutant::OlderLoginWins) {
+        if ctx.has_mutant(Mutant::OlderLoginWins) {
             entries.reverse();
         }
         ctx.counters.connections_reregistered += entries.len() as u64;

@@ -225,8 +225,8 @@ impl RequiredMatch {
 
 /// The error for an event that could reach the viewers of another message with the same `client_msg_no`.
 pub const CLIENT_MSG_NO_IN_USE: Refusal = Refusal::invalid(
-    "with subscribers, only the first message of a client_msg_no takes events: \
-     name its from_uid and message_id, or send yours again with a client_msg_no of its own",
+    "with subscribers, only the first message with a given client_msg_no accepts events: \
+     specify its from_uid and message_id, or resend your message with a unique client_msg_no",
 );
 
 impl StreamSession {

@@ -1,5 +1,7 @@
-//! Random SENDs, resends, crashes, and delays of disk, loads and mail; then the invariants of semantics 12.
-//! `REVIEW_SEEDS=500 REVIEW_FIRST=1 cargo test -p wukong-core --test core chaos::` looks longer.
+//! Runs random SENDs, resends and crashes on one node while delaying writes, loads and shard messages, then checks the
+//! invariants of semantics 12.
+//!
+//! To run more seeds: `REVIEW_SEEDS=500 REVIEW_FIRST=1 cargo test -p wukong-core --test core chaos::`
 
 #![allow(clippy::collapsible_match, clippy::disallowed_methods)]
 
@@ -9,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::ShardConfig;
 use wukong_proto::{Frame, ReasonCode};
 
-/// xorshift64*.
+/// An xorshift64* random number generator.
 struct XorShiftRng(u64);
 
 impl XorShiftRng {
@@ -21,19 +23,21 @@ impl XorShiftRng {
     }
 }
 
-/// What one client did and saw.
+/// The state of one client connection: the SENDs that it made and the frames that it received.
 #[derive(Clone)]
 struct Session {
+    /// Index into `Chaos::users`.
     user: usize,
-    /// SENDs without an ack: client_seq → (peer, number).
+    /// SENDs without a SENDACK, as `client_seq` → (recipient index, message number).
     pending_acks: BTreeMap<u32, (usize, u32)>,
-    /// Highest first-time seq by peer.
+    /// The highest seq received without the DUP flag, by channel id.
     last_seqs: BTreeMap<String, u32>,
     received_ids: BTreeSet<i64>,
+    /// The step in which the CONNACK arrived, or `u64::MAX` before that.
     logged_in_step: u64,
 }
 
-/// Random SENDs, resends, crashes, delays of disk, loads and mail; then the invariants of semantics 12.
+/// One random test run: a node, its clients, and the expected state.
 struct Chaos {
     node: Node,
     rng: XorShiftRng,
@@ -43,8 +47,9 @@ struct Chaos {
     next_seq: u32,
     next_msg_no: u32,
     step: u64,
-    /// (from, to, number) → (seq, id), once acknowledged; with the step of the ack.
+    /// Acknowledged messages, as (sender, recipient, message number) → (seq, message id, step of the first ack).
     acked: BTreeMap<(usize, usize, u32), (u64, i64, u64)>,
+    /// Every distinct message, as (sender, recipient, message number, step of the first SEND).
     sent: Vec<(usize, usize, u32, u64)>,
 }
 
@@ -145,18 +150,23 @@ impl Chaos {
                         s.logged_in_step = self.step;
                     }
                     Frame::SendAck(a) => {
-                        let (peer, msg_no) = s.pending_acks.remove(&a.client_seq).expect("one ack for each SEND");
+                        let (peer, msg_no) =
+                            s.pending_acks.remove(&a.client_seq).expect("each SEND must get exactly one ack");
                         if a.reason == ReasonCode::SUCCESS {
                             let key = (s.user, peer, msg_no);
                             let stored = (a.message_seq, a.message_id, self.step);
                             let first = *self.acked.entry(key).or_insert(stored);
-                            assert_eq!((first.0, first.1), (stored.0, stored.1), "one key, one message");
+                            assert_eq!(
+                                (first.0, first.1),
+                                (stored.0, stored.1),
+                                "a resend must get the same seq and message id"
+                            );
                         }
                     }
                     Frame::Recv(r) => {
                         if !r.flags.dup() {
                             let last = s.last_seqs.entry(r.channel_id.to_string()).or_default();
-                            assert!(r.message_seq as u32 > *last, "RECVs of a channel arrive in order");
+                            assert!(r.message_seq as u32 > *last, "RECVs of a channel must arrive in order");
                             *last = r.message_seq as u32;
                         }
                         s.received_ids.insert(r.message_id);
@@ -239,28 +249,29 @@ impl Chaos {
         self.collect_frames();
     }
 
+    /// Releases all held work, waits for the remaining acks, and checks the invariants.
     fn finish(&mut self) {
         self.release_all();
         self.node.advance(SECOND);
         self.node.advance(10 * SECOND);
         self.collect_frames();
         for (conn, s) in &self.sessions {
-            assert!(s.pending_acks.is_empty(), "conn {conn}: {} SENDs without an answer", s.pending_acks.len());
+            assert!(s.pending_acks.is_empty(), "conn {conn}: {} SENDs without an ack", s.pending_acks.len());
         }
         for a in 0..4 {
             for b in a..4 {
                 let (uid_a, uid_b) = (self.users[a].clone(), self.users[b].clone());
                 let log = self.node.history(&uid_a, &uid_b);
                 let seqs: Vec<u64> = log.iter().map(|(s, _)| *s).collect();
-                assert_eq!(seqs, (1..=log.len() as u64).collect::<Vec<_>>(), "gapless");
+                assert_eq!(seqs, (1..=log.len() as u64).collect::<Vec<_>>(), "seqs must have no gaps");
                 let texts: BTreeSet<&String> = log.iter().map(|(_, t)| t).collect();
-                assert_eq!(texts.len(), log.len(), "no message is stored twice");
+                assert_eq!(texts.len(), log.len(), "no message may be stored twice");
                 for ((from, to, msg_no), (seq, _, _)) in &self.acked {
                     if (*from, *to) == (a, b) || (*from, *to) == (b, a) {
                         assert_eq!(
                             log[*seq as usize - 1].1,
                             format!("{from}:{msg_no}"),
-                            "what was acknowledged is stored"
+                            "an acknowledged message must be stored"
                         );
                     }
                 }
@@ -276,8 +287,8 @@ impl Chaos {
         }
         self.node.idle_for_secs(90);
         self.node.idle_for_secs(90);
-        assert_eq!(self.node.channel_count(), 0, "idle channels leave memory");
-        // A last resend of everything acknowledged is answered from the log.
+        assert_eq!(self.node.channel_count(), 0, "idle channels must be evicted");
+        // After a crash, resends of acknowledged messages must be deduplicated from the log.
         self.crash();
         let acked = self.acked.clone();
         for ((from, to, msg_no), (seq, id, _)) in acked.into_iter().take(20) {

@@ -1,4 +1,5 @@
-//! Scripts against one shard: bytes in, bytes out, with a store in memory that completes when the script says so.
+//! Basic chat scenarios on a single shard. The tests exchange wire frames with the shard and control when the writes to
+//! its in-memory store complete.
 
 use crate::support::Disk;
 use bytes::{Bytes, BytesMut};
@@ -18,15 +19,15 @@ use wukong_proto::{
 
 const SECOND: u64 = 1_000_000_000;
 
-/// One shard, its disk, and clients that speak frames.
+/// One shard with its disk and its binary protocol clients.
 struct World {
     shard: Shard,
     disk: Disk,
     now: Now,
-    /// Writes that the script has not let complete.
+    /// Writes that have started but are not durable yet, oldest first.
     held_writes: VecDeque<(OpId, WriteBatch)>,
     hold_writes: bool,
-    /// Sync rounds completed.
+    /// Number of completed syncs.
     syncs: usize,
     inbox: BTreeMap<u64, (Decoder, Vec<Frame>)>,
     closed: BTreeMap<u64, CloseReason>,
@@ -57,7 +58,7 @@ impl World {
             loads: VecDeque::new(),
         };
         w.run_until_idle();
-        assert!(w.shard.view().is_ready(), "a shard is ready once its slots lead");
+        assert!(w.shard.view().is_ready(), "the shard must be ready after boot");
         w
     }
 
@@ -70,7 +71,7 @@ impl World {
         self.run_until_idle();
     }
 
-    /// Executes outputs until there are none; the store answers at once unless held.
+    /// Executes outputs until none are left. Loads complete immediately, and so do writes unless `hold_writes` is set.
     fn run_until_idle(&mut self) {
         loop {
             let mut completions = Vec::new();
@@ -101,13 +102,15 @@ impl World {
                     }
                     Output::Start { op, effect: Effect::Load(load) } => self.loads.push_back((op, load)),
                     Output::ApiResponse { response, .. } => self.responses.push(response),
-                    Output::ShardMsg { .. } => panic!("one shard sends no mail"),
-                    Output::Hook { .. } => panic!("nobody is told or asked"),
-                    Output::PeerFrame { .. } | Output::PeerReset { .. } => panic!("one node has no peers"),
+                    Output::ShardMsg { .. } => panic!("unexpected shard message: there is only one shard"),
+                    Output::Hook { .. } => panic!("unexpected hook call: no hooks are configured"),
+                    Output::PeerFrame { .. } | Output::PeerReset { .. } => {
+                        panic!("unexpected peer output: there is only one node")
+                    }
                     Output::Observation(_) => {}
                 }
             }
-            // A load sees every write started before it, completed or not.
+            // A load sees every write that started before it, even if the write has not completed.
             while let Some((op, load)) = self.loads.pop_front() {
                 let mut snapshot = self.disk.clone();
                 self.held_writes.iter().for_each(|(_, b)| snapshot.write(b));
@@ -126,9 +129,9 @@ impl World {
         }
     }
 
-    /// Lets the oldest held write become durable.
+    /// Makes the oldest held write durable.
     fn sync_next_write(&mut self) {
-        let (op, batch) = self.held_writes.pop_front().expect("a held write");
+        let (op, batch) = self.held_writes.pop_front().expect("a write must be held");
         self.disk.write(&batch);
         self.syncs += 1;
         self.feed_and_run(Input::Completed { op, completion: Completion::Persisted(Ok(())) });
@@ -188,7 +191,7 @@ impl World {
         self.inbox.get_mut(&conn).map(|(_, f)| std::mem::take(f)).unwrap_or_default()
     }
 
-    /// The one SENDACK written since: (reason, seq, message id).
+    /// Takes the connection's only new frame, which must be a SENDACK. Returns (reason, seq, message id).
     fn take_ack(&mut self, conn: u64) -> (ReasonCode, u64, i64) {
         match self.take_frames(conn).as_slice() {
             [Frame::SendAck(a)] => (a.reason, a.message_seq, a.message_id),
@@ -198,7 +201,7 @@ impl World {
 
     fn call(&mut self, request: ApiRequest) -> ApiResponse {
         self.feed_and_run(Input::Call { call: CallId(1), request });
-        self.responses.pop().expect("an answer")
+        self.responses.pop().expect("the call must complete immediately")
     }
 
     fn history(&mut self, uid: &str, peer: &str) -> Vec<(u64, String)> {
@@ -213,7 +216,7 @@ impl World {
     }
 
     fn crash_and_restart(self, incarnation: u64) -> Self {
-        // Held writes are lost; what was completed stays.
+        // Held writes are lost. Completed writes survive.
         Self::boot(self.disk, incarnation, config(), self.now.wall.0)
     }
 }
@@ -271,22 +274,22 @@ fn ack_is_sent_only_after_write_is_durable() {
     w.send(1, "bob", "n1", "hi");
     let mut rounds = 0;
     while w.take_frames(1).is_empty() {
-        assert!(w.take_frames(2).is_empty(), "nothing is delivered before it is committed");
-        assert!(rounds < 5, "an ack after so many rounds is lost");
-        // One round = everything that is waiting becomes durable together.
+        assert!(w.take_frames(2).is_empty(), "a message must not be delivered before it is committed");
+        assert!(rounds < 5, "no ack after 5 sync rounds");
+        // In one sync round, all held writes become durable.
         for _ in 0..w.held_writes.len() {
             w.sync_next_write();
         }
         rounds += 1;
     }
-    // Create and the participants' rows in one round, the append in the next.
+    // The first round creates the channel and the participants' rows. The second round appends the message.
     assert_eq!(rounds, 2);
     assert!(w.syncs > before);
     w.sync_all_writes();
     w.hold_writes = true;
     w.send(1, "bob", "n2", "warm");
     w.sync_next_write();
-    assert_eq!(w.take_ack(1).1, 2, "a warm channel's ack costs one round");
+    assert_eq!(w.take_ack(1).1, 2, "a send to an active channel must need only one sync round");
 }
 
 #[test]
@@ -296,15 +299,19 @@ fn resend_returns_stored_ack_even_after_crash() {
     w.send(1, "bob", "n1", "hi");
     let first = w.take_ack(1);
     w.send(1, "bob", "n1", "hi");
-    assert_eq!(w.take_ack(1), first, "answered from memory");
+    assert_eq!(w.take_ack(1), first, "the resend must be deduplicated from memory");
     w.send(1, "bob", "n1", "something else");
-    assert_eq!(w.take_ack(1).0, ReasonCode::NOT_ALLOW_SEND, "IdempotencyConflict as protocol 5 sees it");
+    assert_eq!(
+        w.take_ack(1).0,
+        ReasonCode::NOT_ALLOW_SEND,
+        "protocol 5 must report IdempotencyConflict as NOT_ALLOW_SEND"
+    );
     let mut w = w.crash_and_restart(2);
     w.connect(1, "alice");
     w.send(1, "bob", "n1", "hi");
-    assert_eq!(w.take_ack(1), first, "answered from the log");
+    assert_eq!(w.take_ack(1), first, "the resend must be deduplicated from the log");
     w.send(1, "bob", "n2", "next");
-    assert_eq!(w.take_ack(1).1, 2, "no seq is reused");
+    assert_eq!(w.take_ack(1).1, 2, "a seq must not be reused");
     assert_eq!(w.history("alice", "bob").len(), 2);
 }
 
@@ -334,7 +341,7 @@ fn write_failure_halts_shard_and_stops_all_output() {
     w.feed_and_run(Input::Completed { op, completion: Completion::Persisted(Err(StoreFault::Io)) });
     assert!(w.shard.view().is_halted());
     w.send_bytes(1, &[0x70]);
-    assert!(w.take_frames(1).is_empty(), "not even a PONG leaves");
+    assert!(w.take_frames(1).is_empty(), "a halted shard must not send even a PONG");
 }
 
 #[test]
@@ -348,9 +355,9 @@ fn pending_ack_times_out_and_is_not_sent_twice() {
     w.advance(2 * SECOND);
     assert_eq!(w.take_ack(1).0, ReasonCode::SYSTEM_ERROR);
     w.sync_all_writes();
-    assert!(w.take_frames(1).is_empty(), "the late success is not a second ack");
+    assert!(w.take_frames(1).is_empty(), "the late commit must not cause a second ack");
     w.send(1, "bob", "n1", "hi");
-    assert_eq!((w.take_ack(1).1, w.history("alice", "bob").len()), (1, 1), "stored once");
+    assert_eq!((w.take_ack(1).1, w.history("alice", "bob").len()), (1, 1), "the message must be stored once");
 }
 
 #[test]
@@ -367,14 +374,14 @@ fn recv_is_retried_until_acked() {
         w.advance(66 * SECOND);
         let frames: Vec<_> = w.take_frames(2).into_iter().filter(|f| *f != Frame::Pong).collect();
         match frames.as_slice() {
-            [Frame::Recv(r)] => assert!(r.flags.dup() && r.message_id == first.message_id, "repeat {retry}"),
-            other => panic!("repeat {retry}: {other:?}"),
+            [Frame::Recv(r)] => assert!(r.flags.dup() && r.message_id == first.message_id, "retry {retry}"),
+            other => panic!("retry {retry}: {other:?}"),
         }
     }
     w.send_bytes(1, &ping);
     w.send_bytes(2, &ping);
     w.advance(66 * SECOND);
-    assert_eq!(w.take_frames(2), [Frame::Pong], "five repeats, then the client syncs");
+    assert_eq!(w.take_frames(2), [Frame::Pong], "retries must stop after five; the client then has to sync");
     w.send(1, "bob", "n2", "again");
     w.send_bytes(1, &ping);
     let Some(Frame::Recv(second)) = w.take_frames(2).pop() else { panic!() };
@@ -420,18 +427,18 @@ fn quiesced_channel_resumes_after_eviction_and_restart() {
         w.advance(10 * SECOND);
     }
     w.take_frames(1);
-    assert_eq!(w.shard.view().channels(), 0, "settled, then evicted");
+    assert_eq!(w.shard.view().channels(), 0, "the channel must be quiesced and evicted");
     let dirty_rows = |d: &Disk| d.0.keys().filter(|(f, k)| *f == Family::Raft && k[2] == 0x11).count();
     assert_eq!(dirty_rows(&w.disk), 0);
     assert_eq!(w.history("bob", "alice"), [(1, "one".into())]);
-    assert_eq!(w.shard.view().channels(), 0, "a read of a settled channel makes no machine");
+    assert_eq!(w.shard.view().channels(), 0, "reading a quiesced channel must not activate it");
     w.send(1, "bob", "n1", "one");
-    assert_eq!(w.take_ack(1).1, 1, "dedup from disk");
+    assert_eq!(w.take_ack(1).1, 1, "the resend must be deduplicated from disk");
     w.send(1, "bob", "n2", "two");
     assert_eq!(w.take_ack(1).1, 2);
     assert_eq!(dirty_rows(&w.disk), 1);
     let mut w = w.crash_and_restart(2);
-    assert_eq!(w.shard.view().channels(), 1, "a dirty channel is activated at boot");
+    assert_eq!(w.shard.view().channels(), 1, "a dirty channel must be activated at boot");
     w.connect(1, "alice");
     w.send(1, "bob", "n3", "three");
     assert_eq!(w.take_ack(1).1, 3);

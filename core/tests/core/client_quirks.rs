@@ -1,4 +1,4 @@
-//! What published clients do although no document says so, and what becomes of it.
+//! Tests how the server handles undocumented behavior of released client SDKs.
 
 use crate::support::*;
 use bytes::{Bytes, BytesMut};
@@ -14,7 +14,7 @@ fn encode_frame(frame: Frame) -> BytesMut {
     out
 }
 
-/// As it looks when the client does not know the version yet, nor the keys.
+/// Encodes a SEND as a client does before the CONNACK, when it knows neither the protocol version nor the session keys.
 fn send_before_connack(msg_no: &str, payload: &str) -> BytesMut {
     encode_frame(Frame::Send(Send {
         before_connack: true,
@@ -31,7 +31,7 @@ fn send_before_connack(msg_no: &str, payload: &str) -> BytesMut {
 #[test]
 fn send_before_connack_is_dropped_and_resend_is_stored() {
     let mut n = Node::new(config(1));
-    // With the login, and while the answer is on its way.
+    // The first SEND arrives together with the CONNECT. The others arrive while the CONNACK is in flight.
     n.open(0, 1);
     n.send_bytes(1, &[&connect_frame("ann", "d", "")[..], &send_before_connack("n1", "hi")].concat());
     assert!(matches!(n.take_frames(1).as_slice(), [Frame::ConnAck(ack)] if ack.reason == ReasonCode::SUCCESS));
@@ -60,7 +60,7 @@ fn refused_client_gets_connack_immediately_and_is_closed_later() {
     n.open(0, 1);
     n.send_bytes(1, &connect_frame("ann", "d", "wrong"));
     assert!(matches!(n.take_frames(1).as_slice(), [Frame::ConnAck(ack)] if ack.reason == ReasonCode::AUTH_FAIL));
-    // Nothing that it says is listened to.
+    // All further input from the client is ignored.
     n.send_bytes(1, &connect_frame("ann", "d", "wrong"));
     n.send_bytes(1, &[0x70, 0xFF, 0x00]);
     n.advance(4 * SECOND);
@@ -85,8 +85,12 @@ fn refused_connections_are_bounded_and_evicted_first() {
         [(first, &CloseReason::ConnectRefused)]
     );
     let oldest_unauthenticated = |n: &Node| n.shards[0].as_ref().unwrap().oldest_unauthenticated().map(|conn| conn.0);
-    assert_eq!(oldest_unauthenticated(&n), Some(first + 1), "before somebody who may still log in");
-    // One that leaves by itself is forgotten.
+    assert_eq!(
+        oldest_unauthenticated(&n),
+        Some(first + 1),
+        "a refused connection must be evicted before one that can still log in"
+    );
+    // A refused connection that the client closes is no longer tracked.
     n.close(first + 1);
     assert_eq!(oldest_unauthenticated(&n), Some(first + 2));
     n.advance(4_900_000_000);

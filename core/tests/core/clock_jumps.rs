@@ -1,4 +1,4 @@
-//! A clock that was wrong and is set right: what came last stays the newest, whichever shard it went through.
+//! Tests that the most recent conversation still sorts first after a wrong wall clock is corrected, on any shard.
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use wukong_core::ShardConfig;
@@ -7,7 +7,7 @@ use wukong_proto::ReasonCode;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Writes to bob as `from`, by way of the shard of their channel.
+/// Sends a message from `from` to Bob through the shard of their channel.
 fn send_to_bob(n: &mut Node, from: &str) {
     let send = SendRequest {
         from_uid: from.into(),
@@ -17,7 +17,7 @@ fn send_to_bob(n: &mut Node, from: &str) {
         wait: true,
         ..SendRequest::default()
     };
-    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(send.into())) else { panic!("not sent") };
+    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(send.into())) else { panic!("expected a Sent response") };
     assert_eq!(sent.reason, ReasonCode::SUCCESS);
     n.advance(SECOND / 10);
 }
@@ -30,7 +30,7 @@ fn conversation_ids(n: &mut Node, query: ConversationSync) -> Vec<String> {
     }
 }
 
-/// The same process goes on, or another one starts.
+/// Sets the wall clock. If `restart` is true, also crashes and restarts the node.
 fn set_clock(mut n: Node, wall_ms: u64, restart: bool) -> Node {
     n.now.wall.0 = wall_ms;
     if restart { n.crash_and_restart() } else { n }
@@ -39,7 +39,7 @@ fn set_clock(mut n: Node, wall_ms: u64, restart: bool) -> Node {
 #[test]
 fn newest_conversation_stays_first_after_clock_is_set_back() {
     for (shards, restart) in [(1, false), (1, true), (4, false), (4, true)] {
-        // An answer that holds all, and one that has to choose.
+        // The first limit fits all conversations into the response. The second forces the server to select the newest.
         for conversations_max in [100, 3] {
             let mut n = Node::new(ShardConfig { conversations_max, ..config(shards) });
             let mut senders = Vec::new();
@@ -60,7 +60,7 @@ fn newest_conversation_stays_first_after_clock_is_set_back() {
             send_and_check(&mut n, &mut senders, "ahead");
             n = set_clock(n, START_WALL_MS + 60_000, restart);
             send_and_check(&mut n, &mut senders, "again");
-            // A client that holds all of that is told what is new, by its version and by its seqs.
+            // An incremental sync with the client's version and seqs returns only conversations that have new messages.
             let last_seqs: Vec<_> = senders.iter().map(|p| (p.as_str().into(), 1, 1)).collect();
             let version = ((START_WALL_MS + HOUR_MS) * 1_000_000) as i64;
             assert_eq!(

@@ -1,4 +1,4 @@
-//! `conn::crypto` against the wire vectors, and against a plain implementation of wire-protocol 7.
+//! Tests `conn::crypto` against the wire test vectors and against a simple reference implementation of wire-protocol 7.
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockDecryptMut, BlockEncryptMut, KeyIvInit};
@@ -23,7 +23,7 @@ fn vectors() -> Value {
 }
 
 fn str_field<'v>(value: &'v Value, field: &str) -> &'v str {
-    value[field].as_str().unwrap_or_else(|| panic!("no member {field} in {value}"))
+    value[field].as_str().unwrap_or_else(|| panic!("missing string field {field} in {value}"))
 }
 
 fn unhex(hex: &str) -> Vec<u8> {
@@ -39,7 +39,7 @@ fn decode_frame(entry: &Value) -> Frame {
     decode_one(&Bytes::from(unhex(str_field(entry, "hex"))), version).unwrap().unwrap().0
 }
 
-/// The entries of a list whose names start with any of the prefixes, by name.
+/// Returns (name, entry) for each entry of `list` whose name starts with one of `prefixes`.
 fn entries_with_prefix<'v>(list: &'v Value, prefixes: &[&str]) -> Vec<(&'v str, &'v Value)> {
     let entries = list.as_array().unwrap().iter().map(|entry| (str_field(entry, "name"), entry));
     entries.filter(|(name, _)| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect()
@@ -70,7 +70,7 @@ fn recv_sign_input(recv: &Recv) -> Vec<u8> {
     [header.as_bytes(), &recv.payload].concat()
 }
 
-/// A SEND signed over the payload text given.
+/// Builds a SEND whose `msg_key` is valid for `payload`. The payload is used as given, without encryption.
 fn signed_send(payload: impl Into<Bytes>) -> Send {
     let mut send =
         Send { client_seq: 7, channel_id: "u2".into(), channel_type: 1, payload: payload.into(), ..Send::default() };
@@ -213,13 +213,13 @@ fn salts_use_all_alphanumeric_characters_uniformly() {
         }
     }
     for (character, count) in (0_u8..).zip(counts) {
-        // 64 000 draws among 62: 1032 expected, six deviations allowed.
+        // 64,000 samples over 62 characters give a mean of 1032. The range allows six standard deviations.
         let expected = if character.is_ascii_alphanumeric() { 830..1240 } else { 0..1 };
         assert!(expected.contains(&count), "{character}: {count}");
     }
 }
 
-/// Decrypts as a client would.
+/// Decrypts a payload the way a client does.
 fn reference_decrypt(payload: &[u8]) -> Vec<u8> {
     let cipher = cbc::Decryptor::<aes::Aes128>::new(&KEY.into(), &IV.into());
     cipher.decrypt_padded_vec_mut::<Pkcs7>(&STANDARD.decode(payload).unwrap()).unwrap()
@@ -231,7 +231,8 @@ proptest! {
     #[test]
     fn send_decrypts_to_plaintext_and_tampering_is_detected(
         plain in prop::collection::vec(any::<u8>(), 0..5000),
-        client_seq: u32, channel_type: u8, client_msg_no in ".{0,40}", channel_id in ".{0,40}", flip: prop::sample::Index,
+        client_seq: u32, channel_type: u8, client_msg_no in ".{0,40}", channel_id in ".{0,40}",
+        flip: prop::sample::Index,
     ) {
         let mut send = Send {
             client_seq, channel_type, client_msg_no: client_msg_no.into(), channel_id: channel_id.into(),
@@ -267,7 +268,7 @@ proptest! {
             prop_assert_eq!(&recv.msg_key, &reference_msg_key(&recv_sign_input(&recv)));
             retained.extend(retain.then_some((recv, plain)));
         }
-        // What was sealed before is not touched by what is sealed after.
+        // Reusing the buffers must not modify payloads that were encrypted earlier.
         prop_assert!(retained.iter().all(|(recv, plain)| recv.payload == reference_encrypt(plain)));
     }
 }

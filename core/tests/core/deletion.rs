@@ -1,4 +1,4 @@
-//! A channel that is deleted, on one node: its rows go in steps, and nothing of them comes back.
+//! Tests channel deletion on one node. The rows are removed page by page, and deleted messages never reappear.
 
 use crate::support::{Node, config};
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -9,7 +9,7 @@ use wukong_core::store::lists::ListKind;
 use wukong_core::store::{Family, keys};
 use wukong_proto::ReasonCode;
 
-/// More than go at once.
+/// A row count that needs several pages to delete.
 const MANY: u64 = 700;
 
 fn delete_request() -> ApiRequest {
@@ -27,7 +27,7 @@ fn node_with_messages() -> Node {
     n
 }
 
-/// Rows of logs, of what is derived from them, and of who has them.
+/// Counts the channel rows on disk: log entries, indexes, epoch markers and Raft metadata.
 fn channel_rows(n: &Node) -> usize {
     let is_channel_row = |(family, key): &&(Family, Vec<u8>)| match family {
         Family::Log | Family::Index | Family::EpochMarkers => true,
@@ -44,7 +44,7 @@ fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
     assert_eq!(n.call(delete_request()), ApiResponse::Done);
     assert_eq!(channel_rows(&n), 0);
     assert_eq!(n.history("bob", "alice"), []);
-    // Its key was that of a message that is gone.
+    // The `client_msg_no` of a deleted message is not treated as a duplicate.
     n.send(1, "bob", "m1", "new");
     n.run_until_idle();
     assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
@@ -53,7 +53,8 @@ fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
     assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())]);
 }
 
-/// What is deleted leaves traces in a store, which a read from the first key would have to pass again for each page.
+/// Deleted keys leave tombstones in the store. A scan that restarted at the first key would have to skip them again for
+/// every page.
 #[test]
 fn deletion_scans_each_page_only_once() {
     let mut n = node_with_messages();
@@ -65,7 +66,7 @@ fn deletion_scans_each_page_only_once() {
     start_keys.dedup();
     assert!(page_count > 2 && start_keys.len() == page_count && start_keys.is_sorted(), "{start_keys:?}");
 
-    // The same of a list that another one takes the place of.
+    // The sweep of a replaced list must not rescan pages either.
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     for list in [ListKind::Members, ListKind::Allowed, ListKind::Denied] {
         let set = |uids| ApiRequest::ChangeList { channel: channel.clone(), list, change: ListChange::Set(uids) };
@@ -76,14 +77,13 @@ fn deletion_scans_each_page_only_once() {
         let (table, _) = keys::list_range(SlotId(0), &channel, list, 0, "");
         let pages = n.scanned_ranges.iter().filter(|(family, from, _)| *family == Family::Meta && from[2] == table[2]);
         let start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
-        // Who is denied no more, or no member, is looked up before their row goes.
+        // For the member and deny lists, each user is looked up before their row is deleted, which takes a second read.
         let reads_per_page = if list == ListKind::Allowed { 1 } else { 2 };
         assert_eq!(start_keys.len() as u64, reads_per_page * MANY.div_ceil(limits::SWEEP_ROWS.into()), "{list:?}");
         assert!(start_keys.is_sorted(), "{list:?}: {start_keys:?}");
     }
 }
 
-/// A disk that cannot read for a while keeps nothing that has to go.
 #[test]
 fn deletion_is_retried_after_read_error() {
     let retry_ns = limits::READ_RETRY_INTERVAL.as_nanos() as u64;
@@ -93,7 +93,7 @@ fn deletion_is_retried_after_read_error() {
     n.advance(retry_ns);
     assert!(channel_rows(&n) > MANY as usize);
 
-    // The next process does not know of it before it can read the list.
+    // After a restart, the deletion resumes only when the table of obsolete logs can be read.
     n = Node::unstarted(n.disk, 2, n.config, n.now.wall.0);
     let slot = slot_of(compose("alice", "bob"), n.config.slots);
     n.unreadable_prefix = Some((Family::Raft, keys::obsolete_log(slot, ChannelNo(0))[..3].to_vec()));
@@ -141,7 +141,7 @@ fn crash_at_any_write_does_not_restore_deleted_messages() {
         let history = n.history("bob", "alice");
         assert!(
             history.is_empty() || (!done && history.len() as u64 == MANY),
-            "{synced_writes}: {} are left",
+            "{synced_writes} synced writes: {} messages remain",
             history.len()
         );
         assert_eq!(n.call(delete_request()), ApiResponse::Done);
@@ -161,5 +161,5 @@ fn deletion_of_invalid_channel_id_is_rejected() {
     assert!(matches!(delete("alice", 1), ApiResponse::Refused(_)));
     assert!(matches!(delete("alice@bob", 2), ApiResponse::Refused(_)));
     assert!(matches!(delete(&format!("a@{}", "x".repeat(70_000)), 1), ApiResponse::Refused(_)));
-    assert_eq!(delete("bob@alice", 1), ApiResponse::Done, "one that was never used is gone already");
+    assert_eq!(delete("bob@alice", 1), ApiResponse::Done, "deleting a channel that never existed must succeed");
 }

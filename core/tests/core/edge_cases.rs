@@ -1,4 +1,4 @@
-//! At the edges: pipelines as long as they may be, numbers at their ends, rows that cannot be read.
+//! Edge cases on one node: pipelines of maximum length, extreme values and unreadable rows.
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, send_frame};
 use bytes::BytesMut;
@@ -20,7 +20,7 @@ fn burst(to: &str, count: usize) -> BytesMut {
     frames
 }
 
-// ---- turns
+// ---- Event loop turns
 
 #[test]
 fn sends_admitted_during_drain_are_appended_without_new_input() {
@@ -43,7 +43,7 @@ fn client_can_pipeline_as_many_sends_as_owner_admits() {
     assert_eq!(count_successes(&n.take_acks(1)), 1_010);
 }
 
-// ---- credit
+// ---- Credit
 
 #[test]
 fn sends_queued_at_authority_do_not_deadlock_on_credit() {
@@ -60,7 +60,7 @@ fn nine_pipelining_clients_do_not_stall_shard() {
     for c in 1..=9 {
         n.log_in(0, c, &format!("u{c}"));
     }
-    // The shell drains ready sockets, then the outputs.
+    // The runtime feeds the input of all ready sockets before it drains the outputs.
     let bytes = burst("bob", 1_000).freeze();
     for c in 1..=9 {
         let conn = ConnId(c);
@@ -91,7 +91,7 @@ fn pushes_do_not_hold_credit_needed_by_their_deliveries() {
         n.feed(0, Input::ConnReceived { conn, bytes });
     }
     n.run_until_idle();
-    assert_eq!(n.held_writes.len(), 1, "all channels commit with one write");
+    assert_eq!(n.held_writes.len(), 1, "all channels must commit with one write");
     n.release_writes();
     n.advance(1);
     assert_eq!(n.take_recvs(1_000).len(), users as usize);
@@ -100,7 +100,7 @@ fn pushes_do_not_hold_credit_needed_by_their_deliveries() {
 #[test]
 fn shards_pushing_to_each_other_do_not_deadlock() {
     let mut n = Node::new(ShardConfig { shard_msg_credit: 64, ..config(2) });
-    // Receivers whose authority is the other shard than the channel's, and whose socket is the channel's shard.
+    // Choose recipients whose authority is not the channel's shard, but who connect to the channel's shard.
     let mut pairs = Vec::new();
     for i in 0.. {
         let (a, b) = (format!("s{i}"), format!("r{i}"));
@@ -135,7 +135,7 @@ fn shards_pushing_to_each_other_do_not_deadlock() {
     assert_eq!(received, pairs.len());
 }
 
-// ---- outside bytes
+// ---- Untrusted input
 
 #[test]
 fn message_sync_rejects_oversized_login_uid() {
@@ -186,17 +186,19 @@ fn message_sync_at_u64_max_returns_empty_page() {
             limit: 10_000,
             pull_up,
         };
-        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("refused") };
+        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else {
+            panic!("expected a Messages response")
+        };
         assert!(page.messages.is_empty() && !page.more);
     }
 }
 
-// ---- slow starts
+// ---- Slow startup
 
 #[test]
 fn request_to_late_starting_shard_is_retried_soon() {
     let mut n = Node::unstarted(Disk::default(), 1, config(2), START_WALL_MS);
-    // Sender and channel on shard 0, the peer on shard 1.
+    // The sender and the channel are on shard 0. The recipient is on shard 1.
     let alice = n.uid_on_shard(0, "alice");
     let bob = (0..)
         .map(|i| format!("bob{i}"))
@@ -205,12 +207,12 @@ fn request_to_late_starting_shard_is_retried_soon() {
     n.boot(0);
     n.hold_writes = true;
     n.boot(1);
-    // Shard 1 exists and drops what it cannot do yet; shard 0 already serves.
+    // Shard 0 is ready. Shard 1 is still booting and drops requests that it cannot handle yet.
     n.hold_writes = false;
     let held = core::mem::take(&mut n.held_writes);
     n.log_in(0, 1, &alice);
     n.send(1, &bob, "n1", "x");
-    assert!(n.take_frames(1).is_empty(), "the directory is not ready");
+    assert!(n.take_frames(1).is_empty(), "the SEND must wait for the recipient's membership row");
     n.held_writes = held;
     n.release_writes();
     assert!(n.is_ready());
@@ -221,7 +223,7 @@ fn request_to_late_starting_shard_is_retried_soon() {
 #[test]
 fn unreadable_table_row_at_boot_stops_slot_but_not_shard() {
     let mut n = Node::new(config(1));
-    // An entry that is durable and not applied.
+    // Create an entry that is durable but not applied.
     n.hold_writes = true;
     let token = ApiRequest::SetToken { uid: "alice".into(), token: "t".into(), device_flag: 0, device_level: 0 };
     n.call_on_shard(0, token);
@@ -231,14 +233,14 @@ fn unreadable_table_row_at_boot_stops_slot_but_not_shard() {
     let mut restarted = Node::unstarted(n.disk.clone(), 2, n.config.clone(), START_WALL_MS);
     restarted.unreadable_prefix = Some((Family::Meta, keys::device(slot, "alice", 0).to_vec()));
     restarted.boot_all();
-    assert!(restarted.is_ready(), "the other slots serve");
+    assert!(restarted.is_ready(), "the other slots must still serve requests");
 }
 
 #[test]
 fn slot_entries_are_not_skipped_after_read_error_at_boot() {
     let mut n = Node::new(config(1));
     let slot = slot_of("alice", 64);
-    // More entries than one page of the boot's reader, none of them applied on disk.
+    // Write more entries than the boot sequence reads in one page.
     n.hold_writes = true;
     for i in 0..1_100 {
         let token = ApiRequest::SetToken {
@@ -252,7 +254,7 @@ fn slot_entries_are_not_skipped_after_read_error_at_boot() {
     for (_, _, batch) in core::mem::take(&mut n.held_writes) {
         n.disk.write(&batch);
     }
-    // What was applied is lost with the crash; the log is not.
+    // Simulate a crash that loses the applied state but keeps the log.
     n.disk.0.remove(&(Family::Meta, keys::singleton(slot, keys::table::APPLIED).to_vec()));
     n.disk.0.remove(&(Family::Meta, keys::device(slot, "alice", 0).to_vec()));
     let mut restarted =
@@ -265,7 +267,7 @@ fn slot_entries_are_not_skipped_after_read_error_at_boot() {
     restarted.call_on_shard(0, token);
     let device = restarted.disk.0.get(&(Family::Meta, keys::device(slot, "alice", 0).to_vec()));
     let applied = restarted.disk.0.get(&(Family::Meta, keys::singleton(slot, keys::table::APPLIED).to_vec()));
-    assert!(applied.is_none() || device.is_some(), "applied moved past entries that were never applied");
+    assert!(applied.is_none() || device.is_some(), "the applied index moved past entries that were never applied");
 }
 
 #[test]
@@ -280,10 +282,10 @@ fn channel_of_stopped_slot_rejects_sends_and_is_evicted() {
     n.unreadable_prefix = Some((Family::Meta, keys::assignment(slot, &key).to_vec()));
     n.hold_loads = false;
     n.run_until_idle();
-    assert_eq!(n.take_acks(1).len(), 1, "a definite refusal, at once");
+    assert_eq!(n.take_acks(1).len(), 1, "the SEND must be rejected immediately");
     n.unreadable_prefix = None;
     n.idle_for_secs(100);
-    assert_eq!(n.channel_count(), 0, "a channel that cannot serve is forgotten");
+    assert_eq!(n.channel_count(), 0, "a channel that cannot serve requests must be evicted");
 }
 
 #[test]
@@ -301,10 +303,10 @@ fn non_voter_replica_does_not_write_forever() {
         }
         restarted.sync_next_write();
     }
-    panic!("{} writes and no end", restarted.persists);
+    panic!("the node is still writing after {} writes", restarted.persists);
 }
 
-// ---- dedup
+// ---- Deduplication
 
 #[test]
 fn concurrent_resend_on_second_connection_is_deduplicated() {
@@ -329,19 +331,19 @@ fn concurrent_resend_on_second_connection_is_deduplicated() {
     n.release_writes();
     let late_acks = n.take_acks(1);
     assert_eq!(count_successes(&late_acks), 1);
-    assert!(n.take_acks(2).is_empty(), "one ack for each SEND");
+    assert!(n.take_acks(2).is_empty(), "each SEND must get exactly one ack");
     n.send(2, "bob", "n", "same");
-    assert_eq!(n.take_acks(2), late_acks, "the stored id and seq");
+    assert_eq!(n.take_acks(2), late_acks, "the ack must have the stored message id and seq");
     assert_eq!(n.take_recvs(3).len(), 1);
     assert_eq!(n.history("bob", "alice").len(), 2);
 }
 
-// ---- names
+// ---- Channel ids
 
 #[test]
 fn transient_message_from_uid_with_cmd_suffix_is_not_delivered() {
     let mut n = Node::new(config(1));
-    // A uid that makes a person channel's id look like another pair's command channel.
+    // Find a uid that makes a person channel's id look like the command channel of two other users.
     let uid = (0..)
         .map(|i| format!("x{i}"))
         .find(|uid| wukong_core::ids::channel::compose(&format!("{uid}____cmd"), "bob").ends_with("____cmd"))
@@ -350,14 +352,14 @@ fn transient_message_from_uid_with_cmd_suffix_is_not_delivered() {
     n.connect(0, 2, &format!("{uid}____cmd"), "dev");
     n.take_frames(2);
     if n.closed.contains_key(&2) {
-        return; // Refused at CONNECT: as good.
+        return; // Rejecting the uid at CONNECT is also safe.
     }
     n.send_bytes(2, &crate::support::transient_send("bob", "n1"));
     assert_eq!(count_successes(&n.take_acks(2)), 0);
-    assert!(n.take_recvs(1).is_empty(), "a third party receives nothing");
+    assert!(n.take_recvs(1).is_empty(), "a third party must receive nothing");
 }
 
-// ---- stop
+// ---- Shutdown
 
 #[test]
 fn graceful_shutdown_sends_pending_acks_on_all_shards() {
@@ -372,18 +374,18 @@ fn graceful_shutdown_sends_pending_acks_on_all_shards() {
     for s in 0..3 {
         n.feed_and_run(s, Input::Shutdown);
     }
-    assert!(n.closed.is_empty(), "all of them are owed an ack");
+    assert!(n.closed.is_empty(), "connections with a pending ack must stay open");
     n.release_writes();
     for c in 1..=3 {
         assert_eq!(count_successes(&n.take_acks(c)), 1, "conn {c}");
         assert!(n.closed.contains_key(&c));
     }
-    // Channels that still handed on what was just said are looked at again.
+    // The shutdown flush revisits channels that were still distributing their last messages.
     n.advance(wukong_core::limits::SHUTDOWN_FLUSH_INTERVAL.as_nanos() as u64);
     assert!(n.shards.iter().flatten().all(|s| s.view().is_stopped()));
 }
 
-// ---- one bad row
+// ---- Unreadable rows
 
 #[test]
 fn unreadable_head_row_affects_only_its_channel() {
@@ -394,7 +396,7 @@ fn unreadable_head_row_affects_only_its_channel() {
     let mut both = send_frame("bob", "n1", "x");
     both.extend_from_slice(&send_frame("carol", "n2", "x"));
     n.send_bytes(1, &both);
-    assert_eq!(count_successes(&n.take_acks(1)), 1, "carol's channel is healthy");
+    assert_eq!(count_successes(&n.take_acks(1)), 1, "the SEND to Carol's channel must succeed");
 }
 
 #[test]
@@ -406,14 +408,15 @@ fn unreadable_hard_state_at_boot_affects_only_its_slot() {
     assert!(n.is_ready() && !n.shards[0].as_ref().unwrap().view().is_halted());
 }
 
-/// The row that says how far message ids were given lies in a block with rows of slots.
+/// On disk, the row that records the reserved message ids shares a block with slot rows, so it can become unreadable
+/// together with them.
 #[test]
 fn shard_with_unreadable_id_block_serves_without_reusing_ids() {
     let mut n = Node::new(config(1));
     n.log_in(0, 1, "alice");
     n.send_bytes(1, &send_frame("bob", "n1", "x"));
     let before = n.take_acks(1)[0].2;
-    // The clock was set back an hour meanwhile.
+    // The clock is set back by one hour during the restart.
     let mut restarted = Node::unstarted(n.disk.clone(), 2, n.config.clone(), START_WALL_MS - 3_600_000);
     restarted.unreadable_prefix = Some((Family::Raft, keys::id_block(ShardId(0)).to_vec()));
     restarted.boot_all();
@@ -422,17 +425,17 @@ fn shard_with_unreadable_id_block_serves_without_reusing_ids() {
     restarted.send_bytes(1, &send_frame("bob", "n2", "x"));
     let acks = restarted.take_acks(1);
     assert_eq!(count_successes(&acks), 1);
-    assert!(acks[0].2 > before, "{} after {before}", acks[0].2);
+    assert!(acks[0].2 > before, "message id {} must be greater than {before}", acks[0].2);
 }
 
-// ---- reads
+// ---- Reads
 
 #[test]
 fn pagination_continues_past_pages_of_expired_messages() {
     let mut n = Node::new(config(1));
     n.log_in(0, 1, "alice");
     for i in 1..=6 {
-        // All but the last expire after a second.
+        // All messages except the last expire after one second.
         let expire = u32::from(i < 6);
         n.send_bytes(1, &crate::support::expiring_send("bob", &format!("n{i}"), expire));
     }
@@ -448,12 +451,14 @@ fn pagination_continues_past_pages_of_expired_messages() {
             pull_up: true,
             ..MessageSync::default()
         };
-        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("refused") };
+        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else {
+            panic!("expected a Messages response")
+        };
         seqs.extend(page.messages.iter().map(|m| m.seq));
         if !page.more {
             break;
         }
-        let last = page.messages.last().expect("more, and no way to ask for it");
+        let last = page.messages.last().expect("a page with `more` must have a message to continue from");
         next_seq = last.seq + 1;
     }
     assert_eq!(seqs, [6]);
@@ -475,7 +480,9 @@ fn message_sync_pages_respect_bounds_in_both_directions() {
             limit,
             pull_up,
         };
-        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("refused") };
+        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else {
+            panic!("expected a Messages response")
+        };
         let seqs: Vec<u64> = page.messages.iter().map(|m| m.seq).collect();
         (seqs, page.more)
     };
@@ -490,7 +497,7 @@ fn message_sync_pages_respect_bounds_in_both_directions() {
     assert!(!page(0, 0, 30, false).1);
 }
 
-// ---- slots
+// ---- Slots
 
 #[test]
 fn long_slot_log_is_truncated_and_recovered_after_crash() {

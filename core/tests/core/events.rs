@@ -1,4 +1,4 @@
-//! Events of messages, as back ends and readers see them.
+//! Tests message events (streams) as backends and clients observe them.
 
 use crate::support::{Node, config};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use wukong_core::store::lists::ListKind;
 use wukong_proto::events::parse_text;
 use wukong_proto::{Frame, Setting, Text};
 
-/// A message of `bot` to alice, in which something happens.
+/// Builds an event for the message "m" from `bot` to Alice.
 fn event(kind: &str, id: &str, payload: &str) -> EventRequest {
     EventRequest {
         channel_id: "alice".into(),
@@ -56,7 +56,7 @@ impl Producer for Node {
     fn append_event(&mut self, e: EventRequest) -> Result<(u64, LaneStatus), Refusal> {
         match self.call(ApiRequest::AppendEvent(e.into())) {
             ApiResponse::Event(EventResponse { seq, status, from_uid, .. }) => {
-                assert_eq!(from_uid, "bot", "as its session says");
+                assert_eq!(from_uid, "bot", "the sender must be taken from the stream's session");
                 Ok((seq, status))
             }
             ApiResponse::Refused(refusal) => Err(refusal),
@@ -64,7 +64,7 @@ impl Producer for Node {
         }
     }
 
-    /// What alice syncs of the message.
+    /// Returns the message's events as Alice syncs them. Asserts that message sync and conversation sync agree.
     fn sync_message_events(&mut self) -> MessageEvents {
         let query = MessageSync {
             login_uid: "alice".into(),
@@ -72,10 +72,12 @@ impl Producer for Node {
             channel_type: 1,
             ..MessageSync::default()
         };
-        let ApiResponse::Messages(page) = self.call(ApiRequest::MessageSync(query)) else { panic!("no messages") };
+        let ApiResponse::Messages(page) = self.call(ApiRequest::MessageSync(query)) else {
+            panic!("expected a Messages response")
+        };
         let conversation_query = ConversationSync { uid: "alice".into(), msg_count: 1, ..ConversationSync::default() };
         let ApiResponse::Conversations(rows) = self.call(ApiRequest::ConversationSync(conversation_query)) else {
-            panic!("no list")
+            panic!("expected a Conversations response")
         };
         assert_eq!(rows[0].events, page.events);
         *page.events[&page.messages[0].message_id].clone()
@@ -100,10 +102,14 @@ fn lane_text(lane: &Lane) -> Option<Text> {
     parse_text(&lane.snapshot)
 }
 
-/// Type, id and data of the EVENTs that a client was written.
+/// Takes the EVENT frames written to `conn`, as (type, id, data).
 fn take_events(n: &mut Node, conn: u64) -> Vec<(String, String, serde_json::Value)> {
     let event = |f| match f {
-        Frame::Event(e) => Some((e.kind.to_string(), e.id.to_string(), serde_json::from_slice(&e.data).expect("JSON"))),
+        Frame::Event(e) => Some((
+            e.kind.to_string(),
+            e.id.to_string(),
+            serde_json::from_slice(&e.data).expect("event data must be JSON"),
+        )),
         _ => None,
     };
     n.take_frames(conn).into_iter().filter_map(event).collect()
@@ -119,15 +125,19 @@ fn stream_is_delivered_and_readable_while_being_written() {
         assert_eq!(n.append_event(delta("1", "a")), Ok((0, LaneStatus::Open)));
         let persists = n.persists;
         assert_eq!(n.append_event(delta("2", "b")), Ok((0, LaneStatus::Open)));
-        assert_eq!(n.append_event(delta("2", "b")), Ok((0, LaneStatus::Open)), "repeated");
-        assert_eq!(n.persists, persists, "a delta is not stored");
+        assert_eq!(n.append_event(delta("2", "b")), Ok((0, LaneStatus::Open)), "a duplicate event must succeed");
+        assert_eq!(n.persists, persists, "a delta must not be persisted");
         let events = n.sync_message_events();
         assert_eq!((events.lanes[0].status, lane_text(&events.lanes[0])), (LaneStatus::Open, Some("ab".into())));
         assert_eq!(n.append_event(event("Stream.Close ", "3", r#"{"end_reason":2}"#)), Ok((1, LaneStatus::Closed)));
         let events = n.sync_message_events();
         assert_eq!((events.lanes[0].end_reason, lane_text(&events.lanes[0])), (2, Some("ab".into())));
         assert_eq!(n.append_event(delta("4", "c")), Err(Refusal::StreamClosed));
-        assert_eq!(n.append_event(event("stream.close", "5", "")), Ok((1, LaneStatus::Closed)), "nothing changes");
+        assert_eq!(
+            n.append_event(event("stream.close", "5", "")),
+            Ok((1, LaneStatus::Closed)),
+            "closing a closed lane must change nothing"
+        );
         assert_eq!(n.append_event(event("stream.finish", "6", "")), Ok((2, LaneStatus::Closed)));
         let delivered = take_events(&mut n, 1);
         let kinds_and_ids: Vec<_> = delivered.iter().map(|(kind, id, _)| (kind.as_str(), id.as_str())).collect();
@@ -158,7 +168,11 @@ fn stream_text_lost_in_crash_requires_snapshot() {
     );
     assert_eq!(n.append_event(delta("3", "c")), Ok((1, LaneStatus::Open)));
     assert_eq!(lane_text(&n.sync_message_events().lanes[0]), Some("abc".into()));
-    assert_eq!(n.append_event(event("stream.finish", "6", "")), Ok((3, LaneStatus::Closed)), "it ends what is open");
+    assert_eq!(
+        n.append_event(event("stream.finish", "6", "")),
+        Ok((3, LaneStatus::Closed)),
+        "stream.finish must close the open lane"
+    );
     let mut n = n.crash_and_restart();
     let events = n.sync_message_events();
     assert_eq!((events.lanes[0].status, lane_text(&events.lanes[0])), (LaneStatus::Closed, Some("abc".into())));
@@ -174,9 +188,9 @@ fn snapshot_text_counts_once_toward_limit_and_stream_can_finish() {
     n.append_event(in_lane("thinking", snapshot("1", 200))).unwrap();
     n.append_event(snapshot("2", 160)).unwrap();
     assert_eq!(n.append_event(delta("3", &kib(20))), Ok((2, LaneStatus::Open)));
-    assert_eq!(n.append_event(snapshot("4", 190)), Ok((3, LaneStatus::Open)), "it takes the place of the text");
+    assert_eq!(n.append_event(snapshot("4", 190)), Ok((3, LaneStatus::Open)), "a snapshot must replace the text");
     assert_eq!(n.append_event(delta("5", &kib(100))), Ok((3, LaneStatus::Open)));
-    // 490 of 512 KiB are taken, of which the slot knows 390.
+    // 490 of 512 KiB are used. The slot has stored only 390 KiB of that.
     assert_eq!(n.append_event(delta("6", &kib(23))), Err(Refusal::StreamFull));
     assert_eq!(n.append_event(in_lane("notes", snapshot("7", 23))), Err(Refusal::StreamFull));
     assert_eq!(n.append_event(event("stream.finish", "8", "")).map(|(_, status)| status), Ok(LaneStatus::Closed));
@@ -191,7 +205,7 @@ fn first_delta_is_acked_only_after_lane_is_durable() {
     n.hold_writes = true;
     let first = ApiRequest::AppendEvent(delta("1", "a").into());
     assert_eq!(n.call_on_shard(0, first), None);
-    // What comes meanwhile waits its turn.
+    // A second delta queues behind the first.
     assert_eq!(n.call_on_shard(0, ApiRequest::AppendEvent(delta("2", "b").into())), None);
     n.release_writes();
     assert_eq!(n.responses.len(), 2);
@@ -203,7 +217,7 @@ fn private_events_are_filtered_before_page_limit() {
     let mut n = Node::new(config(1));
     n.start_stream();
     for (i, visibility) in ["", "private", "restricted", "public"].into_iter().enumerate() {
-        let e = event("told", "1", "{}");
+        let e = event("custom", "1", "{}");
         let e = EventRequest { event_key: format!("k{i}").as_str().into(), visibility: visibility.into(), ..e };
         n.append_event(e).unwrap();
     }
@@ -226,7 +240,7 @@ fn stream_text_and_event_payload_sizes_are_limited() {
     let long = "x".repeat(200 * 1024);
     let accepted = (0..5).filter(|i| n.append_event(delta(&i.to_string(), &long)).is_ok()).count();
     assert_eq!(accepted, 2);
-    assert_eq!(n.append_event(delta("9", "y")), Ok((0, LaneStatus::Open)), "there is room for that");
+    assert_eq!(n.append_event(delta("9", "y")), Ok((0, LaneStatus::Open)), "a small delta must still fit");
     assert_eq!(n.append_event(event("stream.finish", "f", "")), Ok((2, LaneStatus::Closed)));
     let length = lane_text(&n.sync_message_events().lanes[0]).map(|t| t.len());
     assert_eq!(length, Some(2 * long.len() + 1));
@@ -258,7 +272,7 @@ fn group_event_reaches_only_members_even_without_stored_message() {
     let change = ListChange::Add(vec!["alice".into()]);
     n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change });
     let e = EventRequest { channel_id: "g".into(), channel_type: 2, from_uid: "bot".into(), ..delta("1", "a") };
-    assert_eq!(n.append_event(e), Ok((0, LaneStatus::Open)), "the message need not be there");
+    assert_eq!(n.append_event(e), Ok((0, LaneStatus::Open)), "an event must not require a stored message");
     assert_eq!((take_events(&mut n, 1).len(), take_events(&mut n, 2).len()), (1, 0));
 }
 

@@ -1,4 +1,5 @@
-//! Feeds at sizes and over times that simulated worlds do not reach: a day's outage, hundreds of indigestible messages, large groups.
+//! Tests hook feeds at sizes and durations that the simulator does not reach: a day-long outage, hundreds of poison
+//! messages, and large groups.
 
 use crate::support::{Node, SECOND, config, connect_frame_with_flag, transient_send};
 use wukong_core::api::hooks::{HookItem, HookPayload, HookReport, HookRequest, HookResult};
@@ -40,13 +41,13 @@ fn fail_bad_payloads(items: &[HookItem]) -> HookResult {
     if items.iter().any(|item| item_payload(item) == b"bad") { fail_all(items) } else { accept_all(items) }
 }
 
-/// A receiver answers for so long. Returns what it accepted.
+/// Completes hook calls with the results of `receiver` for `seconds` of simulated time. Returns the accepted items.
 fn run_receiver(n: &mut Node, seconds: u64, receiver: fn(&[HookItem]) -> HookResult) -> Vec<HookItem> {
     let mut accepted = Vec::new();
     for _ in 0..seconds * 20 {
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {
-            let HookPayload::Notify { items, .. } = call.payload else { panic!("nobody is asked") };
-            // No two answers come in the same instant.
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("expected a Notify call") };
+            // Give each result its own timestamp.
             n.now.mono.0 += 1_000;
             let result = receiver(&items);
             accepted.extend(items.into_iter().filter(|_| result == HookResult::Accepted));
@@ -58,7 +59,7 @@ fn run_receiver(n: &mut Node, seconds: u64, receiver: fn(&[HookItem]) -> HookRes
 }
 
 fn hook_report(n: &mut Node, request: HookRequest) -> HookReport {
-    let ApiResponse::Hooks(report) = n.call(ApiRequest::Hooks(request)) else { panic!("no report") };
+    let ApiResponse::Hooks(report) = n.call(ApiRequest::Hooks(request)) else { panic!("expected a Hooks response") };
     *report
 }
 
@@ -132,9 +133,9 @@ fn success_on_another_shard_confirms_poison_message() {
         delivered.extend(run_receiver(&mut n, 12, fail_bad_payloads));
     }
     assert_eq!(delivered.iter().filter(|item| item_payload(item) == b"after").count(), 1);
-    let [(id, _)] = dead_letters(&mut n)[..] else { panic!("not one letter") };
+    let [(id, _)] = dead_letters(&mut n)[..] else { panic!("expected exactly one dead letter") };
     let HookReport::DeadLetter(dead_letter, items) = hook_report(&mut n, HookRequest::DeadLetter(id)) else {
-        panic!("not shown")
+        panic!("expected a DeadLetter report")
     };
     assert_eq!(
         (dead_letter.cause, items.iter().map(item_payload).collect::<Vec<_>>()),
@@ -175,7 +176,7 @@ fn offline_members_of_large_group_are_reported_once_across_crash() {
     }
     reported.sort();
     members.sort();
-    assert!(reported == members, "{} were named", reported.len());
+    assert!(reported == members, "each member must be reported once; got {} reports", reported.len());
 }
 
 #[test]
@@ -200,7 +201,7 @@ fn flapping_device_during_outage_keeps_status_of_other_devices() {
         n.close(conn);
     }
     run_receiver(&mut n, 2, fail_all);
-    let line = |item| if let HookItem::Status { line, .. } = item { line } else { panic!("no line") };
+    let line = |item| if let HookItem::Status { line, .. } = item { line } else { panic!("expected a Status item") };
     let lines: Vec<_> = run_receiver(&mut n, 12, accept_all).into_iter().map(line).collect();
     let last_online_count =
         |flag| lines.iter().rfind(|line| line.device_flag == flag).map(|line| line.device_online_count);
@@ -222,9 +223,8 @@ fn retried_status_dead_letter_omits_users_now_offline() {
     for (id, _) in dead_letters(&mut n) {
         assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiResponse::Done);
     }
-    assert!(
-        matches!(&run_receiver(&mut n, 2, accept_all)[..], [HookItem::Status { uid, line }] if *uid == "bob" && line.online)
-    );
+    let items = run_receiver(&mut n, 2, accept_all);
+    assert!(matches!(&items[..], [HookItem::Status { uid, line }] if *uid == "bob" && line.online));
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn only_poison_candidate_is_read_while_receiver_is_unavailable() {
     run_receiver(&mut n, 60, unavailable);
     let log_scans: std::collections::BTreeSet<_> =
         n.scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log).collect();
-    assert_eq!(log_scans.len(), 1, "only the suspect");
+    assert_eq!(log_scans.len(), 1, "only the poison candidate must be read");
 }
 
 #[test]
@@ -257,7 +257,8 @@ fn transient_items_do_not_starve_stored_items() {
     );
 }
 
-/// The calls for these messages, which gather in one round: when each began in ms, and how many it had.
+/// Sends one message to each of `groups` within one batching round. Returns the resulting hook calls as (start time in
+/// ms, number of items).
 fn hook_calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
     let feeds = vec![FeedConfig { concurrency: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
     let hooks = HookConfig { feeds, ..HookConfig::default() };
@@ -267,7 +268,7 @@ fn hook_calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
     let mut calls = Vec::new();
     for ms in 0..1_000 {
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {
-            let HookPayload::Notify { items, .. } = call.payload else { panic!("nobody is asked") };
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("expected a Notify call") };
             calls.push((ms, items.len()));
             n.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
         }

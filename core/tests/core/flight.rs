@@ -1,4 +1,4 @@
-//! A recording of two shards gives the same outputs when it is run again, and shows where it does not.
+//! Tests the flight recorder: replaying a recording of two shards reproduces their outputs and detects any divergence.
 
 use crate::support::{Disk, connect_frame, send_frame_with_seq};
 use bytes::Bytes;
@@ -35,14 +35,14 @@ fn header(shard: u8, shards: u8) -> Header {
     }
 }
 
-/// A shard that is recorded.
+/// A shard with the recording of its inputs and output hashes.
 struct RecordedShard {
     shard: Shard,
     encoder: Encoder,
     recording: Vec<u8>,
 }
 
-/// Shards that exchange mail at once and share a disk that never waits.
+/// A set of recorded shards. Shard messages and disk operations complete without delay.
 struct RecordedRun {
     shards: Vec<RecordedShard>,
     inputs: VecDeque<(usize, Input)>,
@@ -126,7 +126,7 @@ impl RecordedRun {
     }
 }
 
-/// Two people on two shards talk, one call is made, one leaves.
+/// Records a run in which two users on two shards exchange messages, one API call is made, and one user disconnects.
 fn record_sample_run() -> RecordedRun {
     let mut run = RecordedRun::new(2);
     run.run_until_idle();
@@ -171,7 +171,7 @@ fn replay_reproduces_recorded_outputs() {
     let run = record_sample_run();
     assert!(
         run.received.iter().any(|(_, frame)| frame[0] >> 4 == 5),
-        "messages were delivered (frame type 5), so the run means something"
+        "the run must deliver at least one RECV (frame type 5)"
     );
     let (mut event_count, mut shard_msgs) = (0, 0);
     let summary = replay(open_recordings(run.recordings()), &mut |_, _, event| {
@@ -182,7 +182,7 @@ fn replay_reproduces_recorded_outputs() {
     assert_eq!(summary.shards, 2);
     assert!(summary.inputs > 60 && summary.outputs > 60 && summary.drains > summary.shards as u64);
     assert_eq!(event_count, summary.inputs + summary.outputs);
-    assert!(shard_msgs > 10, "the shards had mail for each other");
+    assert!(shard_msgs > 10, "the shards must exchange messages");
 }
 
 #[test]
@@ -195,9 +195,9 @@ fn torn_tail_is_not_reported_as_mismatch() {
         }
         match replay_recordings(recordings) {
             Ok(_) => {}
-            // One shard's file may end long before the other's.
+            // One shard's recording may end much earlier than the other's.
             Err(ReplayError::MissingShardMsg { .. }) => {}
-            Err(other) => panic!("cut {truncated_bytes}: {other}"),
+            Err(other) => panic!("truncated by {truncated_bytes} bytes: {other}"),
         }
     }
 }

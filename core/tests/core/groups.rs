@@ -1,4 +1,4 @@
-//! Groups, their lists, commands, conversations and devices, as clients and back ends see them.
+//! Tests groups, their lists, commands, conversations and devices as clients and backends observe them.
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::{
@@ -41,7 +41,7 @@ impl NodeExt for Node {
         assert_eq!(self.call(ApiRequest::SetChannel { channel: channel_key(id, kind), flags }), ApiResponse::Done);
     }
 
-    /// Sends as the client on `conn`; the answer's reason and seq.
+    /// Sends a message on `conn` and returns the reason code and seq of its ack.
     fn send_acked(&mut self, conn: u64, id: &str, kind: u8, msg_no: &str, flags: Flags) -> (ReasonCode, u64) {
         let send = Send {
             flags,
@@ -57,11 +57,11 @@ impl NodeExt for Node {
         wukong_proto::encode_send(&send, 5, &mut out).unwrap();
         self.send_bytes(conn, &out);
         let acks = self.take_acks(conn);
-        assert_eq!(acks.len(), 1, "one ack for {msg_no}");
+        assert_eq!(acks.len(), 1, "expected one ack for {msg_no}");
         (acks[0].0, acks[0].1)
     }
 
-    /// Channel, sender and seq of what a client received.
+    /// Takes the RECVs written to `conn`, as (channel id, sender, seq).
     fn take_messages(&mut self, conn: u64) -> Vec<(String, String, u64)> {
         let recv = |f| match f {
             Frame::Recv(r) => Some((r.channel_id.to_string(), r.from_uid.to_string(), r.message_seq)),
@@ -93,7 +93,7 @@ impl NodeExt for Node {
     }
 }
 
-/// A node with a group of alice and bob, who are connected, and carol, who is connected and not a member.
+/// Starts a node with Alice, Bob and Carol logged in. Only Alice and Bob are members of the group "g".
 fn node_with_group(shards: u8) -> Node {
     let mut n = Node::new(config(shards));
     for (conn, uid) in [(1, "alice"), (2, "bob"), (3, "carol")] {
@@ -119,12 +119,12 @@ fn only_group_members_send_and_receive() {
         assert_eq!(n.take_messages(3), []);
         assert_eq!(n.send_acked(3, "g", GROUP, "let me in", NO_FLAGS), (ReasonCode::SUBSCRIBER_NOT_EXIST, 0));
         assert_eq!(n.send_acked(3, "nowhere", GROUP, "hm", NO_FLAGS), (ReasonCode::CHANNEL_NOT_EXIST, 0));
-        // Added, then spoken to: they hear it.
+        // A new member can receive and send immediately.
         n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&["carol"])));
         assert_eq!(n.send_acked(1, "g", GROUP, "welcome", NO_FLAGS), (ReasonCode::SUCCESS, 2));
         assert_eq!(n.take_messages(3), [("g".to_owned(), "alice".to_owned(), 2)]);
         assert_eq!(n.send_acked(3, "g", GROUP, "thanks", NO_FLAGS), (ReasonCode::SUCCESS, 3));
-        // Removed: from then on neither.
+        // A removed member can neither send nor receive.
         n.change_list("g", GROUP, ListKind::Members, ListChange::Remove(texts(&["carol"])));
         n.take_frames(2);
         assert_eq!(n.send_acked(3, "g", GROUP, "bye", NO_FLAGS).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
@@ -154,7 +154,11 @@ fn permission_checks_return_reason_codes_in_priority_order() {
     assert_eq!(n.send_acked(2, "g", GROUP, "6", NO_FLAGS).0, ReasonCode::SEND_BAN);
     n.set_flags("g", GROUP, flags_with(|f| f.ban = true));
     assert_eq!(n.send_acked(2, "g", GROUP, "7", NO_FLAGS).0, ReasonCode::BAN);
-    assert_eq!(n.send_acked(2, "g", GROUP, "7c", Flags::SYNC_ONCE).0, ReasonCode::BAN, "commands do not get around it");
+    assert_eq!(
+        n.send_acked(2, "g", GROUP, "7c", Flags::SYNC_ONCE).0,
+        ReasonCode::BAN,
+        "the ban must also apply to commands"
+    );
     let system = SendRequest {
         channel_id: "g".into(),
         channel_type: GROUP,
@@ -170,8 +174,8 @@ fn permission_checks_return_reason_codes_in_priority_order() {
     n.set_flags("g", GROUP, ChannelFlags::default());
     assert_eq!(n.send_acked(1, "g", GROUP, "9", NO_FLAGS).0, ReasonCode::SUCCESS);
     n.change_list("g", GROUP, ListKind::Denied, ListChange::Add(texts(&["alice", "____system"])));
-    assert_eq!(n.api_send(system).reason, ReasonCode::SUCCESS, "lists do not hold for the server");
-    // The sender's own record.
+    assert_eq!(n.api_send(system).reason, ReasonCode::SUCCESS, "deny lists must not apply to the system uid");
+    // A send ban on the sender's own channel record also applies.
     n.set_flags("alice", 1, flags_with(|f| f.send_ban = true));
     assert_eq!(n.send_acked(1, "bob", 1, "10", NO_FLAGS).0, ReasonCode::SEND_BAN);
 }
@@ -183,10 +187,14 @@ fn user_deny_and_allow_lists_restrict_senders() {
         assert_eq!(n.send_acked(1, "bob", 1, "1", NO_FLAGS).0, ReasonCode::SUCCESS);
         n.change_list("bob", 1, ListKind::Denied, ListChange::Add(texts(&["alice"])));
         assert_eq!(n.send_acked(1, "bob", 1, "2", NO_FLAGS).0, ReasonCode::IN_BLACKLIST);
-        assert_eq!(n.send_acked(2, "alice", 1, "3", NO_FLAGS).0, ReasonCode::SUCCESS, "the other way is free");
+        assert_eq!(
+            n.send_acked(2, "alice", 1, "3", NO_FLAGS).0,
+            ReasonCode::SUCCESS,
+            "the opposite direction must not be blocked"
+        );
         n.change_list("bob", 1, ListKind::Denied, ListChange::Set(Vec::new()));
         assert_eq!(n.send_acked(1, "bob", 1, "4", NO_FLAGS).0, ReasonCode::SUCCESS);
-        // A system account is not stopped, and may be written to by anyone.
+        // Deny lists do not apply to a system uid.
         n.change_list("bob", 1, ListKind::Denied, ListChange::Set(texts(&["alice"])));
         n.call(ApiRequest::ChangeSystemUids { uids: texts(&["alice"]), add: true });
         assert_eq!(n.send_acked(1, "bob", 1, "5", NO_FLAGS).0, ReasonCode::SUCCESS);
@@ -213,7 +221,7 @@ fn group_conversation_has_unread_count_per_member() {
     }
     let unread = |n: &mut Node, uid: &str| n.conversations(uid).iter().map(|c| c.unread).collect::<Vec<_>>();
     assert_eq!((unread(&mut n, "alice"), unread(&mut n, "bob"), unread(&mut n, "carol")), (vec![0], vec![3], vec![]));
-    // Who joins has no backlog; joining again marks nothing read.
+    // A new member starts with no unread messages. Adding an existing member again does not reset their unread count.
     n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&["carol", "bob"])));
     assert_eq!((unread(&mut n, "carol"), unread(&mut n, "bob")), (vec![0], vec![3]));
     let move_cursor = |n: &mut Node, to| {
@@ -227,11 +235,11 @@ fn group_conversation_has_unread_count_per_member() {
     move_cursor(&mut n, CursorMove::Unread(100));
     assert_eq!(unread(&mut n, "bob"), [3]);
     move_cursor(&mut n, CursorMove::Delete);
-    assert_eq!(unread(&mut n, "bob"), [0_u64; 0], "hidden until something new is said");
+    assert_eq!(unread(&mut n, "bob"), [0_u64; 0], "a deleted conversation must stay hidden until the next message");
     n.send_acked(1, "g", GROUP, "4", NO_FLAGS);
     let list = n.conversations("bob");
     assert_eq!((list[0].unread, list[0].recents.len()), (1, 1));
-    // Who leaves loses the conversation.
+    // A removed member loses the conversation.
     n.change_list("g", GROUP, ListKind::Members, ListChange::Remove(texts(&["bob"])));
     assert_eq!(unread(&mut n, "bob"), [0_u64; 0]);
     n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&["bob"])));
@@ -251,7 +259,8 @@ fn group_conversation_has_unread_count_per_member() {
     );
 }
 
-/// Whatever took bob's conversation away: when they are back it is there at once, and nobody has to write first.
+/// Bob loses access in several ways. When access is restored, his conversation must reappear immediately, without a new
+/// message.
 #[test]
 fn returning_member_regains_conversation_and_pending_commands() {
     let (add, remove) = (ListChange::Add(texts(&["bob"])), ListChange::Remove(texts(&["bob"])));
@@ -265,7 +274,8 @@ fn returning_member_regains_conversation_and_pending_commands() {
     ];
     let leave_cases =
         [(ListKind::Members, remove.clone(), add.clone(), 0), (ListKind::Members, remove, set(&["alice", "bob"]), 0)];
-    // All is unread after a deny list, as the reference has it, also what they had read.
+    // As in upstream WuKongIM, all messages are unread after removal from a deny list, even those that were read
+    // before.
     let cases = deny_cases
         .into_iter()
         .map(|(remove_access, restore_access)| (ListKind::Denied, remove_access, restore_access, 4))
@@ -281,15 +291,18 @@ fn returning_member_regains_conversation_and_pending_commands() {
         n.call(ApiRequest::MoveCursor { uid: "bob".into(), channel_id: "g".into(), channel_type: GROUP, to });
         n.change_list("g", GROUP, list, remove_access);
         n.send_acked(1, "g", GROUP, "4", NO_FLAGS);
-        assert!(n.conversations("bob").is_empty() && n.commands("bob").is_empty(), "case {index}: they are away");
+        assert!(
+            n.conversations("bob").is_empty() && n.commands("bob").is_empty(),
+            "case {index}: Bob must have no access"
+        );
         n.change_list("g", GROUP, list, restore_access);
         let conversations = n.conversations("bob");
         let conversations: Vec<_> = conversations.iter().map(|c| (&*c.channel_id, c.unread, c.recents.len())).collect();
         assert_eq!(conversations, [("g", unread, 4)], "case {index}");
         assert_eq!(n.commands("bob"), [("g____cmd".to_owned(), 1)], "case {index}");
-        assert!(n.conversations("dora").is_empty(), "case {index}: nobody else is let in");
+        assert!(n.conversations("dora").is_empty(), "case {index}: a non-member must not gain access");
     }
-    // The same when all are removed, and who is added again has nothing unread.
+    // The conversation also reappears after the member list was cleared, with no unread messages.
     let mut n = node_with_group(2);
     n.send_acked(1, "g", GROUP, "1", NO_FLAGS);
     n.change_list("g", GROUP, ListKind::Members, set(&[]));
@@ -298,10 +311,10 @@ fn returning_member_regains_conversation_and_pending_commands() {
     assert_eq!(n.conversations("bob").iter().map(|c| (c.unread, c.recents.len())).collect::<Vec<_>>(), [(0, 1)]);
 }
 
-/// The members could not be read, and before they are read again the group has changed: whoever waits for them still gets them.
+/// The member list changes between the failed read and the retry. The waiting push must still be delivered.
 #[test]
 fn push_is_retried_promptly_after_member_list_read_error() {
-    // Few are kept in memory, many are read for each push.
+    // A small member list is cached. A large one is read for each push.
     for others in [0, 600] {
         let mut n = node_with_group(2);
         let many_uids = (0..others).map(|i| format!("u{i}").as_str().into()).chain(texts(&["alice"])).collect();
@@ -314,7 +327,8 @@ fn push_is_retried_promptly_after_member_list_read_error() {
             ..SendRequest::default()
         };
         for (index, change) in [("carol", "dora"), ("eve", "fred")].into_iter().enumerate() {
-            // The second time the many are known to be many: then it is a page of the push that fails.
+            // In the second round, the large list is already known to be too large to cache, so the read that fails is
+            // a page of the push.
             if others == 0 || index == 0 {
                 n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&[change.0])));
             }
@@ -323,7 +337,11 @@ fn push_is_retried_promptly_after_member_list_read_error() {
                 keys::list_range(slot_of("g", n.config.slots), &channel_key("g", GROUP), ListKind::Members, 0, "");
             n.unreadable_prefix = Some((Family::Meta, members[..members.len() - 8].to_vec()));
             assert_eq!(n.api_send(hello()).reason, ReasonCode::SUCCESS);
-            assert_eq!(n.take_messages(2), [], "{others}, {index}: nobody knows who it is for");
+            assert_eq!(
+                n.take_messages(2),
+                [],
+                "{others}, {index}: nothing can be delivered while the members are unreadable"
+            );
             n.unreadable_prefix = None;
             n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&[change.1])));
             n.advance(limits::READ_RETRY_INTERVAL.as_nanos() as u64);
@@ -347,7 +365,7 @@ fn membership_rows_interrupted_by_crash_are_written_after_restart() {
                 request: ApiRequest::ChangeList { channel: channel_key("g", GROUP), list, change },
             },
         );
-        // The change is committed; of the rows that it owes none is.
+        // Commit the list change, but none of the membership rows that it requires.
         n.sync_next_write();
         n = n.crash_and_restart();
         n.advance(3 * SECOND);
@@ -371,13 +389,13 @@ fn commands_use_separate_log_and_are_kept_until_acked() {
     n.send_acked(1, "g", GROUP, "chat", NO_FLAGS);
     assert_eq!(n.send_acked(1, "g", GROUP, "cmd1", Flags::SYNC_ONCE), (ReasonCode::SUCCESS, 1));
     assert_eq!(n.take_messages(2), [("g".to_owned(), "alice".to_owned(), 1), ("g".to_owned(), "alice".to_owned(), 1)]);
-    assert_eq!(n.conversations("bob")[0].unread, 1, "a command is not unread");
+    assert_eq!(n.conversations("bob")[0].unread, 1, "a command must not count as unread");
     n.send_acked(1, "bob", 1, "cmd2", Flags::SYNC_ONCE);
     let list = n.commands("bob");
     assert_eq!(list.len(), 2, "{list:?}");
     assert!(list.iter().all(|(c, s)| c.ends_with("____cmd") && *s == 1));
-    assert_eq!(n.commands("bob").len(), 2, "until they are acknowledged");
-    // What was handed out is known after a crash, too.
+    assert_eq!(n.commands("bob").len(), 2, "commands must be returned until they are acknowledged");
+    // The record of which commands were synced survives a crash.
     n = n.crash_and_restart();
     n.log_in(1, 1, "alice");
     n.log_in(0, 2, "bob");
@@ -386,10 +404,10 @@ fn commands_use_separate_log_and_are_kept_until_acked() {
     n.send_acked(1, "g", GROUP, "cmd3", Flags::SYNC_ONCE);
     n = n.crash_and_restart();
     assert_eq!(n.commands("bob"), [("g____cmd".to_owned(), 2)]);
-    // Who joins later does not get older ones; who is only in a pair gets none of the group's.
+    // A member who joins later does not get earlier commands.
     n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&["dora"])));
     assert_eq!(n.commands("dora"), []);
-    assert!(n.conversations("alice").iter().all(|c| *c.channel_id == *"g"), "a command makes no conversation");
+    assert!(n.conversations("alice").iter().all(|c| *c.channel_id == *"g"), "a command must not create a conversation");
 }
 
 #[test]
@@ -406,7 +424,7 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
     assert_eq!((sent.reason, sent.seq, sent.client_msg_no.len()), (ReasonCode::SUCCESS, 1, 33));
     assert_eq!(n.take_messages(2), [("g".to_owned(), String::new(), 1)]);
     let keyed_send = SendRequest { client_msg_no: "same".into(), ..send_to("g", GROUP) };
-    assert_eq!(n.api_send(keyed_send.clone()), n.api_send(keyed_send), "sent twice, stored once");
+    assert_eq!(n.api_send(keyed_send.clone()), n.api_send(keyed_send), "a resend must be deduplicated");
     let sent = n.api_send(send_to("alice", 1));
     assert_eq!(sent.seq, 1);
     n.take_frames(2);
@@ -420,7 +438,7 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
     assert_eq!(n.call(batch), ApiResponse::SentBatch(vec![("b@d".into(), ReasonCode::CHANNEL_ID_ERROR)]));
     assert_eq!(n.take_messages(2), [("carol".to_owned(), "carol".to_owned(), 1)]);
     n.take_frames(1);
-    // A command to a list, stored; who is away gets it later.
+    // A stored command to a subscriber list. Offline subscribers get it when they sync.
     let list = SendRequest {
         subscribers: texts(&["bob", "dora"]),
         flags: Flags::SYNC_ONCE,
@@ -435,7 +453,7 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
     assert!(received.iter().all(|(c, _, _)| !c.contains("cmd")), "{received:?}");
     assert_eq!(n.commands("dora").len(), 2);
     assert_eq!(n.conversations("dora"), []);
-    // Only to who is there.
+    // A transient command reaches only online subscribers.
     let transient = SendRequest { flags: Flags::SYNC_ONCE.with(Flags::NO_PERSIST), ..list };
     assert_eq!(n.api_send(transient).seq, 0);
     assert_eq!(n.take_messages(2), [("systemcmdonline".to_owned(), String::new(), 0)]);
@@ -497,14 +515,18 @@ fn large_member_list_is_paged_and_all_members_receive() {
         }
     }
     assert_eq!(listed_uids, uids);
-    // Another list takes its place at once.
+    // Replacing the list takes effect immediately.
     uids.truncate(1_100);
     assert_eq!(n.change_list("big", GROUP, ListKind::Members, ListChange::Set(uids)), ApiResponse::Done);
     assert_eq!(n.send_acked(1, "big", GROUP, "2", NO_FLAGS), (ReasonCode::SUCCESS, 2));
     assert_eq!((n.take_messages(2).len(), n.take_messages(3).len()), (1, 0));
     assert_eq!(n.send_acked(3, "big", GROUP, "3", NO_FLAGS).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
     let rows = |n: &Node, table: u8| n.disk.0.keys().filter(|(f, k)| *f == Family::Meta && k[2] == table).count();
-    assert_eq!((rows(&n, table::MEMBERS), rows(&n, table::OBSOLETE_LIST)), (1_100, 0), "the list before is swept");
+    assert_eq!(
+        (rows(&n, table::MEMBERS), rows(&n, table::OBSOLETE_LIST)),
+        (1_100, 0),
+        "the obsolete list must be swept"
+    );
 }
 
 #[test]
@@ -514,14 +536,22 @@ fn quiesced_channels_are_evicted_at_channel_limit() {
     for i in 0..8 {
         assert_eq!(n.send_acked(1, &format!("peer{i}"), 1, "x", NO_FLAGS).0, ReasonCode::SUCCESS);
     }
-    assert_eq!(n.send_acked(1, "one more", 1, "x", NO_FLAGS).0, ReasonCode::RATE_LIMIT, "all are busy");
+    assert_eq!(
+        n.send_acked(1, "one more", 1, "x", NO_FLAGS).0,
+        ReasonCode::RATE_LIMIT,
+        "an active channel must not be evicted"
+    );
     n.idle_for_secs(25);
     for i in 8..16 {
         assert_eq!(n.send_acked(1, &format!("peer{i}"), 1, "x", NO_FLAGS).0, ReasonCode::SUCCESS, "{i}");
     }
     assert_eq!(n.channel_count(), 8);
     n.idle_for_secs(25);
-    assert_eq!(n.send_acked(1, "peer0", 1, "y", NO_FLAGS), (ReasonCode::SUCCESS, 2), "who left is read again");
+    assert_eq!(
+        n.send_acked(1, "peer0", 1, "y", NO_FLAGS),
+        (ReasonCode::SUCCESS, 2),
+        "an evicted channel must be reloaded"
+    );
 }
 
 #[test]
@@ -543,7 +573,7 @@ fn transient_messages_are_authorized_and_not_stored() {
 #[test]
 fn sign_out_and_ban_disconnect_user() {
     let mut n = node_with_group(2);
-    let online = |n: &mut Node| match n.call(ApiRequest::OnlineStatus { uids: texts(&["alice", "bob", "nobody"]) }) {
+    let online = |n: &mut Node| match n.call(ApiRequest::OnlineStatus { uids: texts(&["alice", "bob", "offline"]) }) {
         ApiResponse::Online(list) => list.into_iter().map(|d| d.uid.to_string()).collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     };
@@ -557,7 +587,7 @@ fn sign_out_and_ban_disconnect_user() {
     assert!(matches!(n.take_frames(9).as_slice(), [Frame::ConnAck(c)] if c.reason == ReasonCode::BAN));
     let token = ApiRequest::SetToken { uid: "dora".into(), token: "t".into(), device_flag: 0, device_level: 0 };
     assert_eq!(n.call(token), ApiResponse::Refused(wukong_core::error::Refusal::Reason(ReasonCode::BAN)));
-    // Who is connected is signed out by it; who may only not send stays.
+    // A ban disconnects the user. A send ban does not.
     n.take_frames(2);
     n.set_flags("bob", 1, ChannelFlags { send_ban: true, ..ChannelFlags::default() });
     assert_eq!((n.take_frames(2), online(&mut n)), (vec![], vec!["bob".to_owned()]));

@@ -1,4 +1,4 @@
-//! Messages of another server (http-api 21.6).
+//! Tests the import of messages from another server (http-api 21.6).
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ fn person_channel() -> ChannelKey {
     ChannelKey { id: channel::compose("ann", "bob"), kind: 1 }
 }
 
-/// Senders take turns, and each uses one number again and again.
+/// Builds a record to import. The senders alternate, and all records have the same `client_msg_no`.
 fn old_record(seq: u64) -> Record {
     let (from_uid, client_msg_no, payload) = (["ann", "bob"][seq as usize % 2].into(), "n".into(), "old".into());
     let (message_id, timestamp_ms) = (7_000 + seq as i64, START_WALL_MS / 2 + seq);
@@ -27,12 +27,12 @@ fn import_request(seqs: RangeInclusive<u64>) -> ApiRequest {
     ApiRequest::Import { channel: person_channel(), messages: seqs.map(old_record).collect() }
 }
 
-/// As they are found by their ids.
+/// Returns the imported records, looked up by message id.
 fn stored_records(n: &mut Node) -> Vec<Record> {
     let locator = ChannelLocator { channel_id: person_channel().id, channel_type: 1, ..ChannelLocator::default() };
     let find =
         ApiRequest::FindMessages { locator, seqs: vec![], ids: (7_000..8_000).collect(), client_msg_nos: vec![] };
-    let ApiResponse::Messages(page) = n.call(find) else { panic!("no messages") };
+    let ApiResponse::Messages(page) = n.call(find) else { panic!("expected a Messages response") };
     page.messages.into_iter().map(|r| Record { epoch: Default::default(), extras: None, ..r }).collect()
 }
 
@@ -60,9 +60,9 @@ fn repeated_import_is_rejected_and_resend_matches_imported_message() {
     let mut n = Node::new(config(1));
     assert_eq!(n.call(import_request(1..=2)), ApiResponse::Done);
     n.hold_writes = true;
-    // The first is being written, and the second waits for that.
+    // The first import is being written, and the second queues behind it.
     for seqs in [3..=4, 5..=6] {
-        assert_eq!(n.call_on_shard(0, import_request(seqs)), None, "nothing is promised before it is on disk");
+        assert_eq!(n.call_on_shard(0, import_request(seqs)), None, "an import must not complete before it is durable");
     }
     for seqs in [1..=2, 3..=4, 5..=6, 8..=9] {
         assert!(is_invalid(&n.call(import_request(seqs))));
@@ -111,10 +111,10 @@ fn imported_messages_reach_only_search_feed_even_after_crash() {
         let mut delivered = Vec::new();
         for _ in 0..100 {
             while let Some((shard, id, call)) = n.hook_calls.pop_front() {
-                let HookPayload::Notify { items, .. } = call.payload else { panic!("nobody is asked") };
+                let HookPayload::Notify { items, .. } = call.payload else { panic!("expected a Notify call") };
                 for item in items {
                     let (HookItem::Stored { record, .. } | HookItem::Offline { record, .. }) = item else {
-                        panic!("no message")
+                        panic!("expected a Stored or Offline item")
                     };
                     delivered.push((call.to, record.seq));
                 }

@@ -1,4 +1,4 @@
-//! What one sender or device can do to those who are asked: nothing that others would notice.
+//! Tests interceptors and token checks, mainly that one sender or device cannot degrade them for other users.
 
 use crate::support::{Node, SECOND, config};
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn intercepted_node_with_shards(shards: u8) -> Node {
 }
 
 fn complete_newest_hook_call(n: &mut Node, result: HookResult) {
-    let (shard, id, _) = n.hook_calls.pop_back().expect("a call");
+    let (shard, id, _) = n.hook_calls.pop_back().expect("a hook call must be pending");
     n.feed_and_run(shard, Input::HookCompleted { id, result });
 }
 
@@ -70,7 +70,7 @@ fn one_sender_does_not_open_circuit_breaker_for_others() {
     assert_eq!(n.hook_calls.len(), 11);
     n.advance(SECOND);
     n.send(3, "ann", "c", "x");
-    assert_eq!(n.hook_calls.len(), 11, "two senders open it for all");
+    assert_eq!(n.hook_calls.len(), 11, "timeouts from two senders must open the circuit breaker for all");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! JSON-RPC connections: documents in, documents out, beside clients of the binary protocol.
+//! Tests JSON-RPC connections, including message exchange with binary protocol clients.
 
 use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
@@ -15,9 +15,8 @@ fn connect_json(uid: &str) -> String {
 
 fn send_json(id: &str, to: &str, msg_no: &str, text: &str) -> String {
     let payload = serde_json::Value::from(text);
-    let params = format!(
-        r#"{{"clientMsgNo":"{msg_no}","channelId":"{to}","channelType":1,"payload":[{payload}],"header":{{"redDot":true}}}}"#
-    );
+    let fields = format!(r#""clientMsgNo":"{msg_no}","channelId":"{to}","channelType":1,"payload":[{payload}]"#);
+    let params = format!(r#"{{{fields},"header":{{"redDot":true}}}}"#);
     format!(r#"{{"method":"send","params":{params},"id":"{id}"}}"#)
 }
 
@@ -25,7 +24,7 @@ fn ping_json(id: u32) -> String {
     format!(r#"{{"method":"ping","id":{id}}}"#)
 }
 
-/// One JSON-RPC client with what it has been told.
+/// Opens a JSON-RPC connection on shard 0.
 fn open(n: &mut Node, conn: u64, transport: Transport) {
     n.open_json(0, conn, transport);
 }
@@ -66,7 +65,7 @@ fn json_and_binary_clients_exchange_messages() {
     let frames = n.take_frames(2);
     let [Frame::Recv(recv)] = frames.as_slice() else { panic!("{frames:?}") };
     assert_eq!((&*recv.from_uid, &*recv.channel_id, &*recv.client_msg_no), ("json", "json", "a"));
-    assert!(!recv.msg_key.is_empty(), "encrypted for the binary client");
+    assert!(!recv.msg_key.is_empty(), "the RECV for the binary client must be encrypted");
     assert_eq!(n.history("json", "binary"), [(1, r#"["one"]"#.to_owned())]);
 
     n.send(2, "json", "b", "two");
@@ -149,7 +148,7 @@ fn refused_connect_returns_error_with_reason_code() {
         open(&mut n, conn, WebSocket);
         send_text(&mut n, conn, &connect_json(uid));
         assert_eq!(take_texts(&mut n, conn), [text]);
-        assert_eq!(n.closed.get(&conn), None, "the client may go by itself");
+        assert_eq!(n.closed.get(&conn), None, "the close must be delayed so that the client can disconnect first");
         send_text(&mut n, conn, &connect_json("json"));
         n.advance(limits::REFUSED_CLOSE_DELAY.as_nanos() as u64);
         assert_eq!((take_texts(&mut n, conn).len(), n.closed.get(&conn)), (0, Some(&CloseReason::ConnectRefused)));
@@ -208,21 +207,23 @@ fn malformed_document_returns_error_and_closes_only_tcp() {
         send_text(&mut n, 1, &ping_json(1));
         assert_eq!(take_replies(&mut n, 1).len(), 1, "after {text}");
     }
-    // Over TCP nobody knows where the next one begins.
+    // TCP has no message boundaries, so the server cannot find the start of the next document.
     for (index, (text, id)) in malformed.into_iter().enumerate() {
         let conn = 100 + index as u64;
         log_in(&mut n, conn, &format!("tcp{index}"), Tcp);
         send_text(&mut n, conn, text);
         if text.ends_with(':') {
-            assert_eq!((n.take_documents(conn).len(), n.closed.get(&conn)), (0, None), "waits for the rest");
+            assert_eq!(
+                (n.take_documents(conn).len(), n.closed.get(&conn)),
+                (0, None),
+                "the server must wait for the rest of the document"
+            );
             send_text(&mut n, conn, "1}");
             assert_eq!(take_texts(&mut n, conn), [r#"{"jsonrpc":"2.0","id":1,"result":null}"#]);
             continue;
         }
-        assert!(
-            matches!(take_replies(&mut n, conn).as_slice(), [Reply { id: i, body: ReplyBody::Error { .. } }] if i == id),
-            "{text}"
-        );
+        let replies = take_replies(&mut n, conn);
+        assert!(matches!(replies.as_slice(), [Reply { id: i, body: ReplyBody::Error { .. } }] if i == id), "{text}");
         assert_eq!(n.closed.get(&conn), Some(&CloseReason::Violation), "{text}");
     }
 }
@@ -237,7 +238,7 @@ fn ignored_documents_get_no_reply() {
         r#"{"method":"ping"} {"id":"x","result":1} {"method":"recvack","params":{"messageId":"abc"}}"#,
     );
     assert_eq!((n.take_documents(1).len(), n.closed.get(&1)), (0, None));
-    // A second login breaks the protocol, as it does in the binary one; a goodbye is silent.
+    // A second `connect` is a protocol violation, as in the binary protocol. A `disconnect` gets no reply.
     send_text(&mut n, 1, &connect_json("json"));
     assert!(matches!(take_replies(&mut n, 1).as_slice(), [Reply { body: ReplyBody::Error { .. }, .. }]));
     assert_eq!(n.closed.get(&1), Some(&CloseReason::Violation));
@@ -254,9 +255,10 @@ fn kick_sends_disconnect_notification_then_closes() {
     assert!(matches!(n.call(token), ApiResponse::Done));
     assert_eq!(
         take_texts(&mut n, 1),
-        [
-            r#"{"jsonrpc":"2.0","method":"disconnect","params":{"reasonCode":12,"reason":"the token of this device was replaced"}}"#
-        ]
+        [concat!(
+            r#"{"jsonrpc":"2.0","method":"disconnect","#,
+            r#""params":{"reasonCode":12,"reason":"the token of this device was replaced"}}"#
+        )]
     );
     (0..12).for_each(|_| n.advance(SECOND));
     assert_eq!(n.closed.get(&1), Some(&CloseReason::Kicked));
@@ -295,5 +297,5 @@ fn refused_send_returns_error() {
     let refused = take_texts(&mut n, 1);
     assert!(refused[0].starts_with(r#"{"jsonrpc":"2.0","id":"s","error":{"code":16,"#), "{refused:?}");
     let request = Bytes::from(text);
-    assert!(parse_reply(&request).is_err(), "a request is no answer");
+    assert!(parse_reply(&request).is_err(), "a request must not parse as a reply");
 }

@@ -1,4 +1,5 @@
-//! A client that reads more slowly than messages come misses nothing, as long as it is not too much; and costs others nothing.
+//! Tests clients that read more slowly than messages arrive. Up to a limit, such a client loses no messages, and it
+//! never slows down other clients.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -15,7 +16,7 @@ fn lagging_count(n: &Node) -> usize {
     n.shards.iter().flatten().map(|s| s.view().lagging()).sum()
 }
 
-/// Alice and bob are connected; a connection lags from some ten messages on.
+/// Starts a node with Alice and Bob logged in. A connection starts lagging at about ten unread messages.
 fn node_with_users(shards: u8) -> Node {
     let limits =
         ShardConfig { outbound_lagging: 2_000, outbound_max: 20_000, missed_max: MISSED_MAX, ..config(shards) };
@@ -32,7 +33,8 @@ fn send_messages(n: &mut Node, to: &str, numbers: std::ops::RangeInclusive<u64>)
     }
 }
 
-/// Bob gets messages and reads none until they lag; returns how many were written to them.
+/// Sends messages to Bob, who does not read, until his connection is lagging. Returns the seq of the last message
+/// written to him.
 fn make_bob_lag(n: &mut Node) -> u64 {
     n.drain_socket(BOB);
     let first = n.history("alice", "bob").last().map_or(0, |m| m.0);
@@ -53,13 +55,13 @@ fn missed_messages_are_delivered_when_buffer_drains() {
         let mut n = node_with_users(shards);
         let last = make_bob_lag(&mut n);
         send_messages(&mut n, "bob", last + 1..=last + 100);
-        assert_eq!(n.take_recvs(BOB), [], "nothing more is written to who does not read");
+        assert_eq!(n.take_recvs(BOB), [], "no RECVs may be written to a lagging client");
         assert_eq!(n.counter("recvs_missed"), 100);
         let mut received = Vec::new();
         while received.len() < 100 {
             n.drain_socket(BOB);
             let more = n.take_recvs(BOB);
-            assert!(!more.is_empty(), "after {} of them nothing came", received.len());
+            assert!(!more.is_empty(), "catch-up stalled after {} messages", received.len());
             received.extend(more);
         }
         assert_eq!(received, (last + 1..=last + 100).map(|seq| (seq, false)).collect::<Vec<_>>());
@@ -81,8 +83,8 @@ fn push_during_catch_up_is_delivered_in_order() {
     n.hold_loads = true;
     n.drain_socket(BOB);
     send_messages(&mut n, "bob", last + 3..=last + 3);
-    assert_eq!(n.take_recvs(BOB), [], "two are being read, and the third is behind them");
-    // Nothing of another channel was missed.
+    assert_eq!(n.take_recvs(BOB), [], "the third message must wait for the two that are being loaded");
+    // Bob missed nothing in Carol's channel, so her message is delivered immediately.
     n.send(3, "bob", "bye", "bye");
     assert_eq!(n.take_recvs(BOB), [(2, false)]);
     n.hold_loads = false;
@@ -96,7 +98,7 @@ fn unacked_recvs_are_retried_only_while_client_reads() {
     let last = make_bob_lag(&mut n);
     send_messages(&mut n, "bob", last + 1..=last + 1);
     n.idle_for_secs(100);
-    assert_eq!(n.take_recvs(BOB), [], "nothing is repeated for who does not read");
+    assert_eq!(n.take_recvs(BOB), [], "RECVs must not be retried while the client does not read");
     n.drain_socket(BOB);
     assert_eq!(n.take_recvs(BOB), [(last + 1, false)]);
     n.idle_for_secs(50);
@@ -104,12 +106,12 @@ fn unacked_recvs_are_retried_only_while_client_reads() {
     assert_eq!(
         n.take_recvs(BOB),
         (1..last).map(|seq| (seq, true)).collect::<Vec<_>>(),
-        "what they had before, until they lag"
+        "earlier RECVs must be retried until the client lags again"
     );
     n.idle_for_secs(1);
-    assert_eq!(n.take_recvs(BOB), [(last, true)], "they lagged for less than 10 s, so what was due has only waited");
+    assert_eq!(n.take_recvs(BOB), [(last, true)], "after less than 10 s of lagging, a due retry must only be deferred");
     n.idle_for_secs(15);
-    assert_eq!(n.take_recvs(BOB), [(last + 1, true)], "a minute after it was written");
+    assert_eq!(n.take_recvs(BOB), [(last + 1, true)], "the RECV must be retried one minute after it was written");
 }
 
 #[test]
@@ -140,12 +142,12 @@ fn client_missing_too_many_messages_is_closed() {
     let missed_max = MISSED_MAX as u64;
     send_messages(&mut n, "bob", last + 1..=last + missed_max + 20);
     assert_eq!(n.take_frames(BOB), []);
-    assert!(!n.closed.contains_key(&BOB), "perhaps they only read slowly");
+    assert!(!n.closed.contains_key(&BOB), "a client that may still be reading must stay open");
     n.advance(limits::LAGGING_TIMEOUT.as_nanos() as u64);
     send_messages(&mut n, "bob", last + missed_max + 21..=last + missed_max + 21);
     assert!(is_closed_for_lagging(&mut n));
     assert_eq!((n.counter("lagging_too_many_messages"), lagging_count(&n)), (1, 0));
-    // They come back, and are as any other.
+    // After reconnecting, Bob receives messages normally.
     n.log_in(1, 4, "bob");
     send_messages(&mut n, "bob", 1_000..=1_000);
     assert_eq!(n.take_recvs(4), [(last + missed_max + 22, false)]);
@@ -178,7 +180,7 @@ fn client_is_closed_when_catch_up_reads_keep_failing() {
     n.hold_loads = true;
     n.drain_socket(BOB);
     for _ in 0..limits::CATCH_UP_ATTEMPTS_MAX {
-        assert!(!n.closed.contains_key(&BOB), "it is tried again for a while");
+        assert!(!n.closed.contains_key(&BOB), "the read must be retried before the client is closed");
         n.fail_loads();
         n.advance(limits::READ_RETRY_INTERVAL.as_nanos() as u64);
     }

@@ -1,4 +1,4 @@
-//! Pictures in messages: an answer has room for so many bytes, whatever is asked for.
+//! Tests the byte limits of API responses, using messages with picture-sized payloads.
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::{
@@ -16,7 +16,7 @@ fn group_id(i: usize) -> String {
     format!("g{i:03}")
 }
 
-/// Bob in so many groups.
+/// Starts a node on which Bob is a member of `count` groups.
 fn node_with_groups(count: usize) -> Node {
     let mut n = Node::new(config(2));
     for i in 0..count {
@@ -30,7 +30,7 @@ fn node_with_groups(count: usize) -> Node {
 fn send(n: &mut Node, group: usize, bytes: usize, template: SendRequest) {
     let (channel_id, payload) = (group_id(group).as_str().into(), vec![b'x'; bytes].into());
     let request = SendRequest { channel_id, channel_type: GROUP, payload, wait: true, ..template };
-    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(request.into())) else { panic!("not sent") };
+    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(request.into())) else { panic!("expected a Sent response") };
     assert_eq!(sent.reason, ReasonCode::SUCCESS);
     n.advance(SECOND / 100);
 }
@@ -67,8 +67,8 @@ fn conversation_sync_omits_older_messages_and_keeps_newest() {
         for chat in &list {
             let seqs: Vec<u64> = chat.recents.iter().map(|r| r.seq).collect();
             let expected: Vec<u64> = (1..=pictures).rev().take(seqs.len()).collect();
-            assert_eq!(seqs, expected, "without a gap below the newest");
-            assert_eq!(chat.unread, pictures, "whatever is left out");
+            assert_eq!(seqs, expected, "the newest messages must be returned without gaps");
+            assert_eq!(chat.unread, pictures, "the unread count must include omitted messages");
             bytes += chat.recents.iter().map(|r| r.payload.len()).sum::<usize>();
             let is_text_chat = *chat.channel_id == *group_id(chats);
             assert!(
@@ -81,7 +81,7 @@ fn conversation_sync_omits_older_messages_and_keeps_newest() {
     }
 }
 
-/// Of a chat beside hundreds of others, whose part of the answer is small.
+/// With 300 conversations, each one gets only a small share of the response size.
 #[test]
 fn streamed_messages_include_their_text_or_are_omitted() {
     let (chats, streams, length) = (300, 12, 40_000);
@@ -113,11 +113,11 @@ fn streamed_messages_include_their_text_or_are_omitted() {
     let list =
         sync_conversations(&mut n, sync_request(ConversationSync { msg_count: 15, ..ConversationSync::default() }));
     assert_eq!(list.len(), chats);
-    let chat = list.iter().find(|c| *c.channel_id == *group_id(0)).expect("it is there");
+    let chat = list.iter().find(|c| *c.channel_id == *group_id(0)).expect("the conversation must be in the response");
     assert!((1..streams).contains(&chat.recents.len()), "{}", chat.recents.len());
     for (record, seq) in chat.recents.iter().zip((1..=streams as u64 + 1).rev()) {
-        assert_eq!(record.seq, seq, "without a gap below the newest");
-        assert!(chat.events[&record.message_id].bytes() > length, "with its text");
+        assert_eq!(record.seq, seq, "the newest messages must be returned without gaps");
+        assert!(chat.events[&record.message_id].bytes() > length, "the message must include its stream text");
     }
 }
 
@@ -125,7 +125,7 @@ fn streamed_messages_include_their_text_or_are_omitted() {
 fn oversized_conversation_sync_returns_only_newest_conversations() {
     let (chats, fitting_chats) = (115, limits::CONVERSATION_NEWEST_BYTES / (PICTURE_BYTES + 200));
     let mut n = node_with_groups(chats);
-    // The newest chat begins with a word, and its pictures have a short life.
+    // The newest conversation has one short message, followed by pictures that expire quickly.
     send(&mut n, chats - 1, 10, SendRequest::default());
     (0..chats - 1).for_each(|i| send(&mut n, i, PICTURE_BYTES, SendRequest::default()));
     for _ in 0..2 {
@@ -135,17 +135,18 @@ fn oversized_conversation_sync_returns_only_newest_conversations() {
     let channel_ids = |list: &[Conversation]| list.iter().map(|c| c.channel_id.to_string()).collect::<Vec<_>>();
     let all = channel_ids(&sync_conversations(&mut n, sync_request(ConversationSync::default())));
     assert_eq!(all, (chats - 1 - fitting_chats..chats - 1).rev().map(group_id).collect::<Vec<_>>());
-    // Who names chats, or wants a page, would take what lacks for empty.
+    // Requests for specific channels or for a page are rejected instead, because the caller would mistake omitted
+    // conversations for empty ones.
     let page = ConversationSync { page: 1, page_size: 200, ..ConversationSync::default() };
     for request in [sync_by_channels_request(chats), sync_request(page)] {
         let response = n.call(request);
-        assert!(matches!(response, ApiResponse::Refused(_)), "refused with a remedy");
+        assert!(matches!(response, ApiResponse::Refused(_)), "an oversized request must be rejected");
     }
     let page = |page| ConversationSync { page, page_size: 60, ..ConversationSync::default() };
     let pages = [1, 2].map(|number| channel_ids(&sync_conversations(&mut n, sync_request(page(number)))));
     let mut expected: Vec<String> = (0..chats - 1).rev().map(group_id).collect();
     expected.push(group_id(chats - 1));
-    assert_eq!(pages.concat(), expected, "what has expired hides nothing");
+    assert_eq!(pages.concat(), expected, "expired messages must not hide a conversation");
 }
 
 #[test]
@@ -159,9 +160,9 @@ fn message_lookup_returns_messages_up_to_byte_limit() {
     while !seqs.is_empty() {
         let request =
             ApiRequest::FindMessages { locator: at.clone(), seqs: seqs.clone(), ids: vec![], client_msg_nos: vec![] };
-        let ApiResponse::Messages(page) = n.call(request) else { panic!("no page") };
+        let ApiResponse::Messages(page) = n.call(request) else { panic!("expected a Messages response") };
         let seqs_returned: Vec<u64> = page.messages.iter().map(|r| r.seq).collect();
-        assert_eq!(seqs_returned, seqs[..seqs_returned.len()], "in the order of the question");
+        assert_eq!(seqs_returned, seqs[..seqs_returned.len()], "messages must be returned in request order");
         assert!(page.messages.iter().map(|r| r.payload.len()).sum::<usize>() <= bytes_max);
         seqs.drain(..seqs_returned.len());
         assert_eq!(page.more, !seqs.is_empty());
@@ -189,7 +190,7 @@ fn large_commands_keep_their_order() {
     let mut delivered = Vec::new();
     loop {
         let ApiResponse::Commands(commands, _) = n.call(ApiRequest::CommandSync { uid: "bob".into(), limit: 0 }) else {
-            panic!("no commands")
+            panic!("expected a Commands response")
         };
         if commands.is_empty() {
             break;

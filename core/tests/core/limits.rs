@@ -1,5 +1,4 @@
-//! What is refused when there is too much of something: connections of one address, messages on a full disk; and what counts
-//! as a sign of life.
+//! Tests resource limits (connections per address, low disk space, the write queue) and the idle timeout.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, SendRequest};
@@ -29,7 +28,11 @@ fn connections_over_address_rate_limit_are_closed_and_counted() {
     for conn in 7..=9 {
         n.open_from(0, conn, "10.0.0.1:9");
     }
-    assert_eq!(n.closed.keys().copied().collect::<Vec<_>>(), [4, 5, 9], "two more after a second");
+    assert_eq!(
+        n.closed.keys().copied().collect::<Vec<_>>(),
+        [4, 5, 9],
+        "two more connections must be accepted after one second"
+    );
 }
 
 #[test]
@@ -39,17 +42,21 @@ fn unauthenticated_connections_per_address_are_limited() {
     n.open_from(0, 1, "[2001:db8::1]:9");
     n.open_from(0, 2, "[2001:db8::2]:9");
     n.open_from(0, 3, "[2001:db8::3]:9");
-    assert_eq!(n.closed.get(&1), Some(&CloseReason::TooMany), "a /64 counts as one: who has waited longest goes");
+    assert_eq!(
+        n.closed.get(&1),
+        Some(&CloseReason::TooMany),
+        "addresses in one /64 must share the limit, and the oldest connection must be closed"
+    );
     assert_eq!((n.closed.get(&2), n.closed.get(&3)), (None, None));
     assert_eq!(n.counter("connections_over_address_unauthenticated"), 1);
     n.send_bytes(2, &connect_frame("ann", "dev", ""));
     assert!(matches!(n.take_frames(2).as_slice(), [Frame::ConnAck(_)]));
     n.open_from(0, 4, "[2001:db8::4]:9");
-    assert_eq!(n.closed.get(&3), None, "one logged in");
+    assert_eq!(n.closed.get(&3), None, "a login must free capacity");
     n.close(3);
     n.open_from(0, 5, "[2001:db8::5]:9");
-    assert_eq!(n.closed.get(&4), None, "one left");
-    // Those that never say anything are closed in time, and are forgotten.
+    assert_eq!(n.closed.get(&4), None, "a closed connection must free capacity");
+    // Connections that send nothing time out, which also frees capacity.
     n.advance(6 * SECOND);
     assert_eq!(n.closed.get(&5), Some(&CloseReason::FirstFrameTimeout));
     n.open_from(0, 6, "[2001:db8::6]:9");
@@ -65,7 +72,7 @@ fn default_limits_allow_many_clients_behind_one_address() {
     assert!(n.closed.is_empty());
 }
 
-/// A WebSocket ping, and a part of a message, reach the core as no bytes.
+/// A WebSocket ping or a partial WebSocket message reaches the core as an empty read.
 #[test]
 fn empty_read_resets_idle_timeout_only_after_login() {
     let mut n = Node::new(config(1));
@@ -78,7 +85,7 @@ fn empty_read_resets_idle_timeout_only_after_login() {
     assert_eq!((n.closed.get(&1), n.closed.get(&2)), (None, Some(&CloseReason::Idle)));
     n.advance(181 * SECOND);
     assert_eq!(n.closed.get(&1), Some(&CloseReason::Idle));
-    // It does not keep a connection that has not logged in.
+    // Empty reads do not keep an unauthenticated connection open.
     n.open(0, 3);
     for _ in 0..6 {
         n.advance(SECOND);
@@ -106,8 +113,8 @@ fn full_disk_rejects_writes_and_serves_reads() {
     n.send(1, "bob", "", "without a key");
     let refused = n.take_acks(1);
     assert_eq!(refused.iter().map(|a| a.0).collect::<Vec<_>>(), [ReasonCode::SYSTEM_ERROR; 3]);
-    assert_eq!(n.disk.0, before.0, "nothing was appended, not even to take up a channel");
-    // Sent again, what is stored is found.
+    assert_eq!(n.disk.0, before.0, "nothing may be written, not even to create a channel");
+    // A resend of a stored message still succeeds.
     n.send(1, "bob", "first", "one");
     assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
     assert_eq!(n.history("ann", "bob"), [(1, "one".to_owned())]);
@@ -123,7 +130,7 @@ fn full_disk_rejects_writes_and_serves_reads() {
     assert_eq!(n.history("ann", "bob"), [(1, "one".to_owned()), (2, "two".to_owned())]);
 }
 
-/// A message whose key is looked up on disk when space becomes low, and its repetition, are refused together.
+/// Disk space runs low during the dedup lookup of a message. The message and its resend must both be rejected.
 #[test]
 fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
     let mut n = Node::new(ShardConfig { dedup_bytes_max: 0, overlay_rows_max: 0, ..config(1) });
@@ -136,7 +143,7 @@ fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
     n.hold_loads = true;
     n.send(1, "bob", "parked", "x");
     n.send(1, "bob", "parked", "x");
-    assert!(!n.loads.is_empty(), "its row is being read");
+    assert!(!n.loads.is_empty(), "the dedup lookup must be in flight");
     set_low_disk_space(&mut n, true);
     n.hold_loads = false;
     n.run_until_idle();
@@ -146,7 +153,8 @@ fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
     assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 4)]);
 }
 
-/// Fifty back ends go on sending while the disk stands still: what waits for it is bounded, and comes to an end with it.
+/// Sends to fifty channels continue while the disk is stalled. The queued bytes must stay bounded, and the accepted
+/// sends must complete when the disk resumes.
 #[test]
 fn write_queue_is_bounded_during_disk_stall() {
     let mut n = Node::new(config(16));
@@ -184,14 +192,14 @@ fn write_queue_is_bounded_during_disk_stall() {
         "{accepted_bytes} of {shard_limit}"
     );
     assert!(n.counter("disk_refusals") > 100);
-    // Whatever else would write is refused, too; what only reads is not.
+    // Other writes are rejected too. Reads still succeed.
     let flags = ChannelFlags::default();
     let change = ApiRequest::SetChannel { channel: ChannelKey { id: groups[0].as_str().into(), kind: 4 }, flags };
     assert_eq!(n.call(change), ApiResponse::Refused(Refusal::Reason(ReasonCode::RATE_LIMIT)));
     assert!(matches!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(_)));
     n.release_writes();
     let sent = core::mem::take(&mut n.responses);
-    assert_eq!(sent.len(), accepted_bytes / payload.len(), "what was taken is stored");
+    assert_eq!(sent.len(), accepted_bytes / payload.len(), "every accepted send must complete");
     assert!(sent.into_iter().all(|a| reason(Some(a)) == Some(ReasonCode::SUCCESS)));
     assert_eq!(reason(send(&mut n, &groups[0], &payload)), Some(ReasonCode::SUCCESS));
 }

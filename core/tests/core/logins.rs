@@ -1,4 +1,5 @@
-//! Who is let in, what a stranger may hold and do until then, and that strangers disturb nobody whom they name.
+//! Tests login authentication and the limits on unauthenticated connections. Failed logins must not affect the user
+//! whose uid they claim.
 
 use crate::support::*;
 use core::time::Duration;
@@ -17,7 +18,7 @@ fn set_token(n: &mut Node, uid: &str, flag: u8, token: &str, level: u8) {
     assert_eq!(n.call(request), ApiResponse::Done);
 }
 
-/// The reason of the CONNACK, if one has come.
+/// Returns the reason code of the CONNACK, or `None` if none has arrived.
 fn take_connack(n: &mut Node, conn: u64) -> Option<ReasonCode> {
     match n.take_frames(conn).as_slice() {
         [] => None,
@@ -56,30 +57,34 @@ fn manager_login_requires_manager_token() {
 #[test]
 fn visitor_login_requires_token_once_registered() {
     let mut n = node_with_token_auth(None);
-    assert_eq!(try_log_in(&mut n, 1, "v1___vstr", ""), ACCEPTED, "none is needed where none is registered");
-    // The frames of these tests come from device flag 0.
+    assert_eq!(
+        try_log_in(&mut n, 1, "v1___vstr", ""),
+        ACCEPTED,
+        "a visitor without a registered token must not need one"
+    );
+    // `try_log_in` always uses device flag 0.
     set_token(&mut n, "v2___vstr", 0, "right", 0);
     assert_eq!(try_log_in(&mut n, 2, "v2___vstr", ""), REJECTED);
     assert_eq!(try_log_in(&mut n, 3, "v2___vstr", "wrong"), REJECTED);
     assert_eq!(try_log_in(&mut n, 4, "v2___vstr", "right"), ACCEPTED);
-    // A stranger cannot choose a device that no token was given to.
+    // A client cannot bypass the token by choosing a device flag that has none.
     set_token(&mut n, "v3___vstr", 1, "right", 0);
     assert_eq!(try_log_in(&mut n, 5, "v3___vstr", ""), REJECTED);
     assert_eq!(try_log_in(&mut n, 6, "v3___vstr", "right"), REJECTED);
-    // Whoever was signed out stays out.
+    // A visitor who was signed out cannot log in again.
     assert_eq!(n.call(ApiRequest::QuitDevices { uid: "v2___vstr".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
     assert_eq!(try_log_in(&mut n, 7, "v2___vstr", "right"), REJECTED);
     assert_eq!(try_log_in(&mut n, 8, "v2___vstr", ""), REJECTED);
-    // While tokens are not asked for, they are not asked for.
+    // Tokens are not checked if `token_auth` is off.
     let mut n = Node::new(config(1));
     set_token(&mut n, "v2___vstr", 0, "right", 0);
     assert_eq!(try_log_in(&mut n, 1, "v2___vstr", ""), ACCEPTED);
 }
 
-/// Everything arrives at once, as when a shard is behind: a busy user's messages, and thousands who claim to be that user.
+/// A user's SENDs and 2,000 failed logins for the same uid arrive at once, as they do on an overloaded shard.
 #[test]
 fn failed_logins_do_not_fill_queue_of_targeted_user() {
-    // The row of the device is in memory, or has to be read for each of them.
+    // The device row is either cached or read from disk for each login.
     for overlay_rows_max in [limits::OVERLAY_ROWS_MAX, 0] {
         let mut n = Node::new(ShardConfig { token_auth: true, overlay_rows_max, ..config(1) });
         set_token(&mut n, "ann", 0, "right", 0);
@@ -102,7 +107,7 @@ fn failed_logins_do_not_fill_queue_of_targeted_user() {
         assert!(acks.iter().all(|a| a.0 == ReasonCode::SUCCESS), "{acks:?}");
         assert_eq!(n.counter("queue_refusals"), 0);
         assert!(impostors.clone().all(|conn| take_connack(&mut n, conn) == REJECTED));
-        // Their ends do not disturb either.
+        // Closing these connections does not affect the user either.
         impostors.for_each(|conn| n.close(conn));
         n.send(1, "bob", "last", "hello");
         assert_eq!(n.take_acks(1).len(), 1);
@@ -117,17 +122,21 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
         assert_eq!(
             try_log_in(&mut n, conn, "ann", "wrong"),
             REJECTED,
-            "a household with one wrong app notices nothing"
+            "the first ten failures from an address must not be delayed"
         );
     }
     for conn in 11..=13 {
         assert_eq!(try_log_in(&mut n, conn, "ann", "wrong"), None);
     }
-    assert_eq!(try_log_in(&mut n, 14, "ann", "right"), ACCEPTED, "at once, whatever others there did");
+    assert_eq!(
+        try_log_in(&mut n, 14, "ann", "right"),
+        ACCEPTED,
+        "a valid login must not be delayed by other failures from its address"
+    );
     n.open_from(0, 15, "203.0.113.9:9");
     n.send_bytes(15, &connect_frame("ann", "dev", "wrong"));
-    assert_eq!(take_connack(&mut n, 15), REJECTED, "another address has a pace of its own");
-    // Nothing else is taken from whoever waits, right or wrong.
+    assert_eq!(take_connack(&mut n, 15), REJECTED, "each address must have its own rate limit");
+    // All input is ignored while the rejection is delayed, even a valid CONNECT.
     n.send_bytes(13, &connect_frame("ann", "dev", "right"));
     n.send_bytes(13, &[0x30; 100]);
     for (second, conn) in (1..).zip(11..=13) {
@@ -136,15 +145,18 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
         assert_eq!((take_connack(&mut n, conn), n.closed.get(&conn)), (REJECTED, None), "{second} s");
     }
     assert_eq!((n.counter("logins_delayed"), n.counter("connects_refused")), (3, 14));
-    // Whoever leaves instead is forgotten, and in time so are the wrong logins.
+    // A client may disconnect during the delay. The failures of an address expire over time.
     assert_eq!(try_log_in(&mut n, 16, "ann", "wrong"), None);
     n.close(16);
     n.advance(20 * SECOND);
     assert_eq!(try_log_in(&mut n, 17, "ann", "wrong"), REJECTED);
-    assert!(limits::FAILED_LOGIN_DELAY_MAX < Duration::from_secs(5), "clients give up then");
+    assert!(
+        limits::FAILED_LOGIN_DELAY_MAX < Duration::from_secs(5),
+        "the delay must be shorter than the clients' 5 s timeout"
+    );
 }
 
-/// What changes while rows are read counts, as if the login had come after it.
+/// A change that commits while a login's rows are being read applies as if the login had arrived after it.
 #[test]
 fn token_change_or_close_during_login_check_takes_effect() {
     let mut n = node_with_token_auth(None);
@@ -160,7 +172,7 @@ fn token_change_or_close_during_login_check_takes_effect() {
     let login_loads = n.loads.len();
     let request = ApiRequest::SetToken { uid: "ann".into(), token: "new".into(), device_flag: 0, device_level: 1 };
     assert_eq!(n.call_on_shard(0, request), None);
-    // What the change reads comes first.
+    // Complete the loads of the token change before those of the logins.
     while n.loads.len() > login_loads {
         n.complete_load_at(login_loads);
         n.run_until_idle();
@@ -170,7 +182,7 @@ fn token_change_or_close_during_login_check_takes_effect() {
     assert_eq!((take_connack(&mut n, 1), take_connack(&mut n, 2)), (REJECTED, ACCEPTED));
     let online = n.call(ApiRequest::OnlineStatus { uids: vec!["ann".into()] });
     let ApiResponse::Online(devices) = online else { panic!("{online:?}") };
-    assert_eq!(devices.len(), 1, "the one that ended while it was judged is not there");
+    assert_eq!(devices.len(), 1, "a connection that closed during its login check must not be online");
 }
 
 #[test]
@@ -178,12 +190,12 @@ fn input_before_login_is_limited_to_one_small_connect() {
     let mut n = node_with_token_auth(None);
     let long_token = "t".repeat(2_048);
     set_token(&mut n, "ann", 0, &long_token, 0);
-    assert_eq!(try_log_in(&mut n, 1, "ann", &long_token), ACCEPTED, "a long token is fine");
-    // By its head alone.
+    assert_eq!(try_log_in(&mut n, 1, "ann", &long_token), ACCEPTED, "a long token must be accepted");
+    // An oversized CONNECT is rejected from its header alone.
     n.open(0, 2);
     n.send_bytes(2, &[0x10, 0xFF, 0x7F]);
     assert_eq!(n.closed.get(&2), Some(&CloseReason::Violation));
-    // Whole, or byte by byte.
+    // It is rejected whether it arrives whole or byte by byte.
     let frame = connect_frame("ann", &"d".repeat(3_000), &"t".repeat(1_500));
     n.open(0, 3);
     n.send_bytes(3, &frame);
@@ -191,7 +203,7 @@ fn input_before_login_is_limited_to_one_small_connect() {
     frame.iter().take(4).for_each(|byte| n.send_bytes(4, &[*byte]));
     assert_eq!(n.counter("logins_too_large"), 3);
     assert_eq!((n.closed.get(&3), n.closed.get(&4)), (Some(&CloseReason::Violation), Some(&CloseReason::Violation)));
-    // A document that does not end.
+    // The limit also applies to an unterminated JSON document.
     n.open(0, 5);
     n.send_bytes(5, b"{\"method\":\"connect\",\"params\":{\"uid\":\"");
     for _ in 0..3 {
@@ -200,7 +212,7 @@ fn input_before_login_is_limited_to_one_small_connect() {
     assert_eq!(n.closed.get(&5), None);
     n.send_bytes(5, &[b'a'; 1_300]);
     assert_eq!(n.closed.get(&5), Some(&CloseReason::Violation));
-    // What comes behind a CONNECT is a member's.
+    // The limit no longer applies after login.
     n.send(1, "bob", "long", &"x".repeat(50_000));
     assert_eq!(n.take_acks(1).len(), 1);
 }
@@ -217,13 +229,22 @@ fn idle_unauthenticated_connections_do_not_block_logins() {
     for conn in conns_max + 1..conns_max + 11 {
         assert_eq!(try_log_in(&mut n, conn, "ann", ""), ACCEPTED);
     }
-    assert_eq!(n.closed.keys().copied().collect::<Vec<_>>(), [1], "one place is enough for ten who log in");
+    assert_eq!(
+        n.closed.keys().copied().collect::<Vec<_>>(),
+        [1],
+        "one eviction must be enough for ten consecutive logins"
+    );
     n.open(0, conns_max + 20);
     n.open(0, conns_max + 21);
-    assert_eq!(n.closed.keys().copied().collect::<Vec<_>>(), [1, 2], "who has waited longest goes");
+    assert_eq!(
+        n.closed.keys().copied().collect::<Vec<_>>(),
+        [1, 2],
+        "the oldest unauthenticated connection must be closed"
+    );
     assert_eq!(n.counter("connections_too_many"), 2);
 }
 
+/// Closes a connection while its login is being checked. Returns the number of users online afterwards.
 fn online_after_abandoned_login(config: ShardConfig) -> usize {
     let mut n = Node::new(config);
     n.hold_loads = true;

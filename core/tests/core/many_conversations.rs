@@ -1,4 +1,4 @@
-//! Users with more conversations than one answer holds, and with more rows than are read at once.
+//! Tests users who have more conversations than fit into one response, and more rows than fit into one page.
 
 use crate::support::{Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use wukong_proto::{Flags, ReasonCode};
 
 const GROUP: u8 = 2;
 
-/// The later a group is named, the earlier its row stands among those of a user.
+/// Returns the id of group `i`. Higher indexes sort first among a user's rows.
 fn group_id(i: usize) -> String {
     format!("g{:02}", 99 - i)
 }
@@ -29,13 +29,13 @@ fn add_bob_to_group(n: &mut Node, group: &str) {
 fn send(n: &mut Node, group: &str, template: SendRequest) {
     let request =
         SendRequest { channel_id: group.into(), channel_type: GROUP, payload: "x".into(), wait: true, ..template };
-    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(request.into())) else { panic!("not sent") };
+    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(request.into())) else { panic!("expected a Sent response") };
     assert_eq!(sent.reason, ReasonCode::SUCCESS);
-    // Ids follow the clock.
+    // Message ids are time-based, so advance the clock to order them.
     n.advance(SECOND / 100);
 }
 
-/// Bob in `count` groups with a message each, the first one written to first.
+/// Starts a node on which Bob is a member of `count` groups. Each group has one message, and group 0 has the oldest.
 fn node_with_groups(config: ShardConfig, count: usize) -> Node {
     let mut n = Node::new(config);
     (0..count).for_each(|i| add_bob_to_group(&mut n, &group_id(i)));
@@ -83,7 +83,7 @@ fn sync_returns_newest_conversations_up_to_limit() {
             "{shards} shards, pages of {page_rows}"
         );
         assert_eq!(BTreeSet::from_iter(conversation_channels(&mut n)), BTreeSet::from_iter(expected));
-        // An old one that is written to comes back.
+        // A new message brings an old conversation back to the top.
         send(&mut n, &group_id(0), SendRequest::default());
         assert_eq!(channel_ids(&sync_conversations(&mut n, default_query()))[..2], [group_id(0), group_id(10)]);
     }
@@ -110,7 +110,7 @@ fn pagination_covers_all_conversations() {
 #[test]
 fn filtered_conversations_do_not_count_toward_limit() {
     let mut n = node_with_groups(small_page_config(2, 4, 3), 11);
-    // The newest but one is deleted; the last messages of the one before have a short life, of another one only the last.
+    // Delete conversation 9. Then the last two messages of group 8 and the last message of group 2 expire.
     let delete = ApiRequest::MoveCursor {
         uid: "bob".into(),
         channel_id: group_id(9).as_str().into(),
@@ -125,10 +125,10 @@ fn filtered_conversations_do_not_count_toward_limit() {
     n.advance(3 * SECOND);
     let expected = [10, 7, 6, 5].map(group_id);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), expected);
-    // With more messages asked for, the older ones of that channel count, and stand where they belong.
+    // With a larger `msg_count`, the oldest message of group 8 is found and determines the group's position.
     let more = ConversationSync { msg_count: 3, ..default_query() };
     assert_eq!(channel_ids(&sync_conversations(&mut n, more)), [10, 8, 7, 6].map(group_id));
-    // What the client holds is not told again, and gives way.
+    // Conversations that the client already has are omitted, which makes room for others.
     let last_seqs = vec![(group_id(10).as_str().into(), GROUP, 1), (group_id(7).as_str().into(), GROUP, 1)];
     assert_eq!(
         channel_ids(&sync_conversations(&mut n, ConversationSync { last_seqs, ..default_query() })),
@@ -156,7 +156,7 @@ fn message_ids_order_conversations_when_clock_jumps_back() {
 
 #[test]
 fn first_message_after_idle_period_sorts_as_newest() {
-    // Each shard has ids left from before the pause.
+    // Each shard still has unused message ids that it reserved before the idle period.
     let mut n = node_with_groups(small_page_config(4, 4, 3), 11);
     for i in [0, 5, 3, 8, 1] {
         n.advance(60 * SECOND);
@@ -173,8 +173,8 @@ fn conversation_sync_activates_no_channels() {
     let activations = |n: &Node| n.shards[0].as_ref().unwrap().view().counters().channels_activated;
     let (before, loads) = (activations(&n), n.shards[0].as_ref().unwrap().view().counters().loads);
     assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), [39, 38, 37].map(group_id));
-    assert_eq!(activations(&n), before, "settled channels are read from disk");
-    // Channels of one page are looked at together, whatever their number.
+    assert_eq!(activations(&n), before, "quiesced channels must be read without activation");
+    // The channels of one page share their loads, regardless of how many there are.
     let loads = n.shards[0].as_ref().unwrap().view().counters().loads - loads;
     assert!(loads <= 3 * 10 + 3, "{loads} loads for ten pages");
 }
@@ -196,7 +196,7 @@ fn command_sync_returns_oldest_first_across_channels() {
         let mut n = Node::new(small_page_config(shards, 4, page_rows));
         (0..11).for_each(|i| add_bob_to_group(&mut n, &group_id(i)));
         let command = SendRequest { flags: Flags::SYNC_ONCE, ..SendRequest::default() };
-        // One channel is busy, and the others wait only for what is older than theirs.
+        // Group 0 is busy. The commands of the other groups must wait only for older commands.
         for i in [0, 10, 0, 0, 5, 0, 1, 0] {
             send(&mut n, &group_id(i), command.clone());
         }
@@ -206,7 +206,11 @@ fn command_sync_returns_oldest_first_across_channels() {
         };
         assert_eq!(sync_commands(&mut n, 0), expected_commands(&all), "{shards} shards, pages of {page_rows}");
         for chunk in all.chunks(3) {
-            assert_eq!(sync_commands(&mut n, 3), expected_commands(chunk), "until they are acknowledged");
+            assert_eq!(
+                sync_commands(&mut n, 3),
+                expected_commands(chunk),
+                "commands must be returned until they are acknowledged"
+            );
             assert_eq!(sync_commands(&mut n, 3), expected_commands(chunk));
             assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
         }
@@ -218,7 +222,8 @@ fn command_seqs(n: &mut Node, limit: u32) -> Vec<u64> {
     sync_commands(n, limit).into_iter().map(|(_, seq)| seq).collect()
 }
 
-/// Three commands wait for Bob. A sync for the first of them overtakes this call.
+/// Starts `request` while Bob has three pending commands, and delays its loads until a later sync of the first command
+/// has completed.
 fn node_with_overtaken_call(request: ApiRequest) -> Node {
     let mut n = Node::new(config(1));
     add_bob_to_group(&mut n, "team");
@@ -229,7 +234,7 @@ fn node_with_overtaken_call(request: ApiRequest) -> Node {
     n.hold_loads = false;
     assert_eq!(command_seqs(&mut n, 1), [1]);
 
-    // Past the deadlines of the earlier calls, when what is not needed any more is forgotten.
+    // Advance past the deadlines of the earlier calls, so that state that is no longer needed is dropped.
     n.advance(limits::CALL_TIMEOUT.as_nanos() as u64 - SECOND / 200);
     n.loads = delayed_loads;
     n.run_until_idle();

@@ -1,4 +1,5 @@
-//! What one user costs is bounded, and so is what waits for those who read nothing: others go on, and nobody is refused anything.
+//! Tests the per-user rate limits and the limit on the total size of output buffers. A user who exceeds a rate limit is
+//! slowed down instead of rejected, and other users are not affected.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -21,13 +22,13 @@ fn node_with_user_limits(shards: u8, user_limits: UserLimits) -> Node {
     n
 }
 
-/// All at once.
+/// Sends one message for each of `numbers`, all in one input.
 fn send_many(n: &mut Node, conn: u64, to: &dyn Fn(u64) -> String, numbers: std::ops::Range<u64>, payload: &str) {
     let frames: Vec<u8> = numbers.flat_map(|i| send_frame(&to(i), &format!("{conn} {i}"), payload).to_vec()).collect();
     n.send_bytes(conn, &frames);
 }
 
-/// Answers since the last look: all of them yes.
+/// Takes the connection's frames and returns the number of SENDACKs. Asserts that all of them report success.
 fn count_acks(n: &mut Node, conn: u64) -> usize {
     let is_ack = |f: Frame| match f {
         Frame::SendAck(ack) => {
@@ -43,7 +44,7 @@ fn wants_bytes(n: &Node, shard: usize, conn: u64) -> bool {
     n.shards[shard].as_ref().unwrap().wants_bytes(ConnId(conn))
 }
 
-/// What is answered in each of the next seconds.
+/// Advances time by `count` seconds and returns the number of acks in each second.
 fn acks_per_second(n: &mut Node, conn: u64, count: usize) -> Vec<usize> {
     let run_one_second = |n: &mut Node| {
         (0..10)
@@ -62,16 +63,16 @@ fn sends_beyond_burst_are_throttled_to_rate_limit() {
         let mut n = node_with_user_limits(shards, UserLimits { messages: 20, ..UNLIMITED });
         n.advance(SECOND);
         send_many(&mut n, ALICE, &|_| "bob".into(), 0..300, "hello");
-        // All that was read at once may pass before her user's authority objects.
+        // All SENDs of one read may pass before the user's authority throttles the connection.
         let immediate_acks = count_acks(&mut n, ALICE);
         assert!(immediate_acks >= 20, "{immediate_acks}");
-        assert!(!wants_bytes(&n, 0, ALICE), "its bytes stay in the socket");
-        // Nobody else waits.
+        assert!(!wants_bytes(&n, 0, ALICE), "the shard must stop reading from the socket");
+        // Other users are not throttled.
         n.send(BOB, "alice", "mine", "hello");
         assert_eq!(count_acks(&mut n, BOB), 1);
         let later_acks = acks_per_second(&mut n, ALICE, 20);
         assert_eq!(immediate_acks + later_acks.iter().sum::<usize>(), 300, "{later_acks:?}");
-        // Who goes on writes as many as are allowed.
+        // A client that keeps sending reaches the configured rate.
         let mut numbers = (1_000..).step_by(10);
         let mut acks_in_30s = 0;
         for _ in 0..300 {
@@ -82,7 +83,7 @@ fn sends_beyond_burst_are_throttled_to_rate_limit() {
             n.advance(SECOND / 10);
             acks_in_30s += count_acks(&mut n, ALICE);
         }
-        assert!((550..=680).contains(&acks_in_30s), "{acks_in_30s} at 20 a second");
+        assert!((550..=680).contains(&acks_in_30s), "{acks_in_30s} acks in 30 s with a limit of 20/s");
         assert_eq!(n.counter("sendacks_refused"), 0);
         assert!(n.counter("connections_paused") > 0);
     }
@@ -98,7 +99,7 @@ fn undecryptable_sends_count_toward_rate_limit() {
     assert!(!wants_bytes(&n, 0, ALICE));
     n.send_bytes(ALICE, &frames);
     n.advance(SECOND);
-    assert_eq!(n.take_acks(ALICE).len(), 1, "one passes between two pauses");
+    assert_eq!(n.take_acks(ALICE).len(), 1, "only one SEND may pass between two pauses");
 }
 
 #[test]
@@ -109,7 +110,7 @@ fn payload_bytes_count_toward_rate_limit() {
     let immediate_acks = count_acks(&mut n, ALICE);
     n.send(ALICE, "bob", "one more", "x");
     assert!(immediate_acks == 3 && count_acks(&mut n, ALICE) == 0);
-    assert_eq!(acks_per_second(&mut n, ALICE, 3), [1, 0, 0], "no pause is longer than a second");
+    assert_eq!(acks_per_second(&mut n, ALICE, 3), [1, 0, 0], "a pause must not exceed one second");
 }
 
 #[test]
@@ -132,7 +133,7 @@ fn large_fan_out_counts_extra_toward_rate_limit() {
         n.advance(SECOND / 10);
         (0..80).for_each(|i| n.drain_socket(10 + i));
     }
-    // 80 readers count as 4 or 5 messages.
+    // A message to 80 recipients counts as 4 or 5 messages.
     assert!((60..=130).contains(&sent), "{sent} in 20 s");
 }
 
@@ -155,7 +156,7 @@ fn new_chat_limit_does_not_apply_to_existing_chats() {
     send_many(&mut n, ALICE, &|i| format!("peer {i}"), 0..4, "hello");
     assert_eq!(count_acks(&mut n, ALICE), 4);
     n.send(ALICE, "peer 0", "again", "hello");
-    assert_eq!(count_acks(&mut n, ALICE), 0, "it is behind the chats that were opened");
+    assert_eq!(count_acks(&mut n, ALICE), 0, "the SEND must wait for the pause that the new chats caused");
     assert_eq!(acks_per_second(&mut n, ALICE, 2).iter().sum::<usize>(), 1);
     n.advance(5 * SECOND);
     send_many(&mut n, ALICE, &|i| format!("peer {}", i % 4), 10..200, "hello");
@@ -171,7 +172,7 @@ fn rate_limit_is_shared_by_connections_and_survives_reconnect() {
     send_many(&mut n, ALICE, &|_| "bob".into(), 0..40, "hello");
     assert_eq!(count_acks(&mut n, ALICE), 40);
     send_many(&mut n, ALICE_SECOND_CONN, &|_| "bob".into(), 0..2, "hello");
-    assert_eq!(count_acks(&mut n, ALICE_SECOND_CONN), 2, "it learns with what it sends");
+    assert_eq!(count_acks(&mut n, ALICE_SECOND_CONN), 2, "the second connection must be throttled only after it sends");
     assert!(!wants_bytes(&n, 0, ALICE_SECOND_CONN));
     n.close(ALICE);
     n.close(ALICE_SECOND_CONN);
@@ -179,8 +180,8 @@ fn rate_limit_is_shared_by_connections_and_survives_reconnect() {
     n.connect(0, 9, "alice", "dev");
     n.take_frames(9);
     n.send(9, "bob", "first", "hello");
-    assert_eq!((count_acks(&mut n, 9), wants_bytes(&n, 0, 9)), (1, false), "what was used before is not forgotten");
-    // In time it is.
+    assert_eq!((count_acks(&mut n, 9), wants_bytes(&n, 0, 9)), (1, false), "the usage must survive a reconnect");
+    // The usage expires over time.
     n.close(9);
     n.advance(10 * SECOND);
     n.connect(0, 10, "alice", "dev");
@@ -193,7 +194,7 @@ fn rate_limit_is_shared_by_connections_and_survives_reconnect() {
 fn throttled_connection_gets_one_send_per_second_and_pongs() {
     let mut n = node_with_user_limits(1, UserLimits { messages: 1, ..UNLIMITED });
     send_many(&mut n, ALICE, &|_| "bob".into(), 0..90, "hello");
-    assert_eq!(count_acks(&mut n, ALICE), 90, "this pause is a minute and a half");
+    assert_eq!(count_acks(&mut n, ALICE), 90, "the first read must pass, and use up 90 s of quota");
     n.send(ALICE, "bob", "a", "hello");
     n.send_bytes(ALICE, &[0x70]);
     n.send(ALICE, "bob", "b", "hello");
@@ -201,7 +202,7 @@ fn throttled_connection_gets_one_send_per_second_and_pongs() {
     assert!(matches!(n.take_frames(ALICE)[..], [Frame::SendAck(_)]));
     n.advance(SECOND);
     assert!(matches!(n.take_frames(ALICE)[..], [Frame::Pong, Frame::SendAck(_)]));
-    // Who is not listened to is not idle.
+    // A paused connection does not hit the idle timeout.
     send_many(&mut n, ALICE, &|_| "bob".into(), 100..400, "hello");
     for _ in 0..200 {
         n.advance(SECOND);
@@ -230,7 +231,7 @@ fn largest_output_buffer_is_closed_when_total_exceeds_limit() {
         n.log_in(0, 10 + i, &format!("reader {i}"));
     }
     let buffered_bytes = |n: &Node| n.shards[0].as_ref().unwrap().view().output_buffer_bytes();
-    // The last one is written to twice as often.
+    // The last reader gets twice as many messages as the others.
     for i in 0..2_000 {
         let to = format!("reader {}", (i % 11).min(9));
         n.send(ALICE, &to, &format!("{i}"), "something to read");
@@ -262,7 +263,7 @@ fn reading_client_is_not_closed_by_total_output_buffer_limit() {
     assert!(n.closed.len() >= 5 && n.closed.keys().all(|c| *c >= 10), "{:?}", n.closed);
     assert!(n.closed.values().all(|r| *r == CloseReason::OutputBufferFull));
     assert_eq!(n.counter("connections_over_output_buffer"), n.closed.len() as u64);
-    // When all have read, nothing waits.
+    // The total returns to zero when all clients have read.
     for c in (10..30).filter(|c| !n.closed.contains_key(c)).collect::<Vec<_>>() {
         n.drain_socket(c);
     }
@@ -284,7 +285,7 @@ fn changed_rate_limit_applies_immediately_and_resets_usage() {
         assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (1, false));
         send_many(&mut n, ALICE, &|_| "bob".into(), 0..50, "hello");
         set_limits(&mut n, low, 1 << 20);
-        assert_eq!(acks_per_second(&mut n, ALICE, 2), [1, 1], "the same rate forgives nothing");
+        assert_eq!(acks_per_second(&mut n, ALICE, 2), [1, 1], "setting the same limit must not reset the usage");
         set_limits(&mut n, UserLimits { bytes: 1_000, ..UNLIMITED }, 1 << 20);
         assert_eq!(acks_per_second(&mut n, ALICE, 2), [48, 0]);
         assert!(wants_bytes(&n, 0, ALICE));
@@ -294,7 +295,7 @@ fn changed_rate_limit_applies_immediately_and_resets_usage() {
 #[test]
 fn lowering_output_buffer_limit_closes_largest_immediately() {
     let mut n = node_with_user_limits(1, UNLIMITED);
-    // Less than a step of the first limit.
+    // This buffer is smaller than one size bucket of the initial limit.
     n.send(ALICE, "bob", "1", &"x".repeat(900));
     n.drain_socket(ALICE);
     set_limits(&mut n, UNLIMITED, 500);

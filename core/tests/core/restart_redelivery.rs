@@ -1,4 +1,5 @@
-//! After a restart nobody who reads is closed, and what a process handed on before it stopped is not handed on again.
+//! Tests redelivery after a restart. Redelivery must not disconnect a client that keeps reading, and messages that were
+//! distributed before a graceful shutdown must not be redelivered.
 
 use crate::support::*;
 use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
@@ -12,12 +13,12 @@ const ALICE: u64 = 1;
 const BOB: u64 = 2;
 const CAROL: u64 = 3;
 
-/// A client may lag from twenty messages on, and is closed when forty wait.
+/// Returns a config in which a client lags at 20 KB of buffered output (about 20 messages) and is closed at 40 KB.
 fn small_buffer_config(shards: u8) -> ShardConfig {
     ShardConfig { outbound_lagging: 20_000, outbound_max: 40_000, ..config(shards) }
 }
 
-/// Alice and bob are connected, at both ends of the node.
+/// Starts a node with Alice logged in on the first shard and Bob on the last.
 fn node_with_users(shards: u8) -> Node {
     let mut n = Node::new(small_buffer_config(shards));
     n.log_in(0, ALICE, "alice");
@@ -25,7 +26,7 @@ fn node_with_users(shards: u8) -> Node {
     n
 }
 
-/// Alice says so many things; whoever is there reads them at once.
+/// Sends `count` messages from Alice. The connections in `readers` drain their sockets after each one.
 fn send_messages(n: &mut Node, to: &str, count: u64, readers: &[u64]) {
     let payload = "much to read ".repeat(50);
     for i in 0..count {
@@ -50,7 +51,7 @@ fn is_stopped(n: &Node) -> bool {
     n.shards.iter().flatten().all(|s| s.view().is_stopped())
 }
 
-/// The process ended; the next one begins, and reads no log before it is told to.
+/// Restarts the node and holds all reads of channel logs, so that redelivery cannot start yet.
 fn restart_holding_log_reads(n: Node) -> Node {
     let mut n = Node::unstarted(n.disk, n.incarnation + 1, n.config, n.now.wall.0);
     n.hold_loads = true;
@@ -60,7 +61,7 @@ fn restart_holding_log_reads(n: Node) -> Node {
     n
 }
 
-/// Answers what asks for other things than entries.
+/// Completes all loads that do not read a channel log.
 fn complete_non_log_loads(n: &mut Node) {
     let is_log_query = |query: &Query| matches!(query, Query::Range { family: Family::Log, .. });
     while let Some(index) = n.loads.iter().position(|(_, _, load)| !load.queries.iter().any(is_log_query)) {
@@ -69,7 +70,7 @@ fn complete_non_log_loads(n: &mut Node) {
     }
 }
 
-/// Everything that a client gets who reads whenever something came.
+/// Drains the socket until no more RECVs arrive. Returns them as (seq, DUP flag).
 fn read_all(n: &mut Node, conn: u64) -> Vec<(u64, bool)> {
     let mut received = Vec::new();
     loop {
@@ -91,14 +92,14 @@ fn client_reconnecting_during_redelivery_receives_all_messages() {
         n.open(0, BOB);
         n.send_bytes(BOB, &connect_frame("bob", "dev", ""));
         complete_non_log_loads(&mut n);
-        assert_eq!(n.take_frames(BOB).len(), 1, "CONNACK");
+        assert_eq!(n.take_frames(BOB).len(), 1, "expected only the CONNACK");
         n.hold_loads = false;
         n.run_until_idle();
         let received = read_all(&mut n, BOB);
         assert_eq!(n.closed.get(&BOB), None);
         let seqs: Vec<u64> = received.iter().map(|(seq, _)| *seq).collect();
         assert_eq!(seqs, (1..=250).collect::<Vec<_>>(), "with {shards} shards");
-        assert!(received.iter().all(|(_, dup)| *dup), "they may have them already");
+        assert!(received.iter().all(|(_, dup)| *dup), "redelivered messages must have the DUP flag");
     }
 }
 
@@ -108,7 +109,7 @@ fn burst_does_not_close_reading_client() {
         let mut n = node_with_users(shards);
         send_messages(&mut n, "bob", 1, &[ALICE, BOB]);
         n.take_recvs(BOB);
-        // Their deliveries are all made before bob's socket can take one.
+        // All deliveries are produced before Bob's socket accepts any bytes.
         let burst: Vec<u8> =
             (0..200).flat_map(|i| send_frame_with_seq(i, "bob", &format!("burst {i}"), &"x".repeat(1_000))).collect();
         n.send_bytes(ALICE, &burst);
@@ -131,7 +132,7 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
         assert!(dirty_rows(&n) >= 3);
         shut_down(&mut n);
         assert!(is_stopped(&n));
-        assert_eq!(dirty_rows(&n), 0, "every channel has come to rest");
+        assert_eq!(dirty_rows(&n), 0, "every channel must be quiesced");
 
         let mut n = restart_holding_log_reads(n);
         n.hold_loads = false;
@@ -139,10 +140,10 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
         n.log_in(0, CAROL, "carol");
         n.advance(SECOND);
         assert_eq!((n.take_recvs(BOB), n.take_recvs(CAROL)), (vec![], vec![]));
-        assert_eq!(n.channel_count(), 0, "nothing had to be looked at");
+        assert_eq!(n.channel_count(), 0, "no channel may be activated at boot");
         n.log_in(0, ALICE, "alice");
         send_messages(&mut n, "bob", 1, &[ALICE, BOB]);
-        assert_eq!(n.take_recvs(BOB), [], "sent again: it is in the log");
+        assert_eq!(n.take_recvs(BOB), [], "a resend must be deduplicated, not delivered");
         n.send(ALICE, "bob", "new", "new");
         assert_eq!(n.take_recvs(BOB), [(31, false)]);
     }
@@ -150,7 +151,7 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
 
 #[test]
 fn shutdown_waits_for_in_flight_pushes_until_grace_period_ends() {
-    // Pushes to another shard are not accepted as long as mail is held.
+    // A push to another shard is not accepted while shard messages are held.
     let mut n = Node::new(small_buffer_config(2));
     let (from, to) = (n.uid_on_shard(0, "a"), n.uid_on_shard(1, "b"));
     n.log_in(0, ALICE, &from);
@@ -169,7 +170,7 @@ fn shutdown_waits_for_in_flight_pushes_until_grace_period_ends() {
     n.advance(limits::SHUTDOWN_GRACE.as_nanos() as u64);
     n.hold_shard_msgs = false;
     n.run_until_idle();
-    assert!(is_stopped(&n), "after the grace the rest is left as after a crash");
+    assert!(is_stopped(&n), "the shutdown must abandon the remaining work after the grace period");
     assert_eq!(n.closed[&BOB], CloseReason::Stopping);
 }
 
@@ -183,7 +184,7 @@ fn shutdown_waits_for_pending_writes() {
     }
     n.hold_writes = true;
     shut_down(&mut n);
-    // One batch is on its way, and nothing is promised before it is on disk.
+    // One batch is in flight. The shard must not report that it has stopped until the batch is durable.
     assert_eq!((n.held_writes.len(), is_stopped(&n)), (1, false));
     n.release_writes();
     assert!(is_stopped(&n));

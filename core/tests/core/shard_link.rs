@@ -1,4 +1,5 @@
-//! Mail between nodes (cluster-and-raft 4.21): it arrives once and in order, or the link ends.
+//! Tests shard links between nodes (cluster-and-raft 4.21). Shard messages arrive exactly once and in order, or the
+//! link fails.
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS};
 use bytes::Bytes;
@@ -52,7 +53,7 @@ fn msgs_equal(a: &[ShardMsg], b: &[ShardMsg]) -> bool {
     a.iter().map(bytes).eq(b.iter().map(bytes))
 }
 
-/// One end of a link, with its own clock.
+/// One end of a shard link, with its own clock.
 struct Endpoint {
     links: ShardLinks,
     remote_node: u16,
@@ -60,7 +61,7 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    /// Nodes 1 and 2.
+    /// Returns the linked endpoints of nodes 1 and 2.
     fn pair() -> [Self; 2] {
         [(1, 2), (2, 1)].map(|(local_node, remote_node)| {
             let mut links = ShardLinks::new(addr(local_node), 1, limits::SHARD_LINK_FRAGMENT_BYTES);
@@ -83,7 +84,7 @@ impl Endpoint {
 
     fn receive(&mut self, frames: &[Bytes]) -> Vec<ShardMsg> {
         let batches = frames.iter().filter_map(|frame| self.links.receive(self.now, NodeId(self.remote_node), frame));
-        batches.flat_map(|arrived| decode(&arrived.batch, arrived.clocks).expect("ours")).collect()
+        batches.flat_map(|arrived| decode(&arrived.batch, arrived.clocks).expect("the batch must decode")).collect()
     }
 
     fn take_fault(&mut self) -> Option<ShardLinkFault> {
@@ -143,7 +144,7 @@ fn missing_or_duplicate_frame_fails_link() {
 fn msgs_for_old_link_or_old_incarnation_are_dropped() {
     let [mut a, mut b] = Endpoint::pair();
     b.links.on_link_up(peer_process(1, 2));
-    assert!(b.receive(&a.send(&[numbered_msg(1)])).is_empty(), "its sender has not heard of the new link");
+    assert!(b.receive(&a.send(&[numbered_msg(1)])).is_empty(), "a frame for the old link must be dropped");
     a.links.send(addr(2), numbered_msg(2));
     a.links.on_link_up(peer_process(2, 2));
     assert!(msgs_equal(&b.receive(&a.send(&[numbered_msg(3)])), &[numbered_msg(3)]));
@@ -155,14 +156,14 @@ fn msgs_for_old_link_or_old_incarnation_are_dropped() {
 fn stalled_link_fails_and_idle_link_does_not() {
     let [mut a, mut b] = Endpoint::pair();
     b.receive(&a.send(&[numbered_msg(1)]));
-    assert!(b.send(&[]).is_empty(), "the receipt waits for company");
+    assert!(b.send(&[]).is_empty(), "the ack must wait to be sent with other data");
     a.receive(&b.advance(limits::SHARD_LINK_ACK_DELAY));
     assert_eq!((a.links.deadline(), b.links.deadline()), (Instant::NEVER, Instant::NEVER));
     for fault in [None, Some(ShardLinkFault::Stall)] {
         a.send(&[numbered_msg(2)]);
         a.receive(&b.send(&[numbered_msg(3)]));
         a.advance(limits::SHARD_LINK_STALL_TIMEOUT / 2);
-        assert_eq!(a.take_fault(), fault, "mail that comes the other way is no receipt");
+        assert_eq!(a.take_fault(), fault, "a message in the opposite direction must not count as an ack");
     }
 }
 
@@ -181,7 +182,10 @@ fn decoding_corrupt_batch_never_panics() {
     let first_len = batch.bytes().len();
     batch.put(msg);
     let encoded = batch.into_bytes();
-    assert!(decode(&encoded[first_len..], Clocks::default()).is_err(), "it names a body that is not there");
+    assert!(
+        decode(&encoded[first_len..], Clocks::default()).is_err(),
+        "a reference to a missing delivery must be rejected"
+    );
     for offset in 0..encoded.len() {
         assert_eq!(decode(&encoded[..offset], Clocks::default()).is_ok(), offset == 0 || offset == first_len);
         for byte in 0..=u8::MAX {
@@ -190,7 +194,7 @@ fn decoding_corrupt_batch_never_panics() {
     }
 }
 
-/// Node 2 as a real shard, and node 1 as the test plays it.
+/// Returns node 2, which runs a real shard, and the endpoint of node 1, which the test controls.
 fn node_with_fake_peer() -> (Node, Endpoint) {
     let replicas = (1..=3).map(|n| Replica { node: NodeId(n), store: StoreId(n.into()) }).collect();
     let config = ShardConfig { node: NodeId(2), slots: 1, replicas, ..crate::support::config(1) };
@@ -202,7 +206,8 @@ fn node_with_fake_peer() -> (Node, Endpoint) {
     (node, a)
 }
 
-/// The shard is given so much work; the credit that has come back after this time.
+/// Sends `work_count` work items to the shard and waits for `duration`. Returns the count of each credit message that
+/// came back.
 fn returned_credit(node: &mut Node, a: &mut Endpoint, work_count: usize, duration: Duration) -> Vec<usize> {
     for frame in a.send(&vec![deliver_msg(&delivery_of_size(7)); work_count]) {
         node.feed_and_run(0, Input::PeerFrame { node: NodeId(1), incarnation: Incarnation(1), frame });
@@ -239,7 +244,8 @@ fn shard_resets_link_when_acks_are_missing() {
     assert_eq!(node.link_resets, [NodeId(1)]);
 }
 
-/// The sender's connection, the channel, the recipient's home and the recipient's connection are each at a shard of their own.
+/// The sender's connection, the channel, the recipient's authority and the recipient's connection are on four different
+/// shards.
 #[test]
 fn message_across_four_shards_needs_few_shard_msgs() {
     let mut n = Node::new(crate::support::config(4));
@@ -254,5 +260,5 @@ fn message_across_four_shards_needs_few_shard_msgs() {
     (0..100).for_each(|i| n.send(1, &bob, &format!("m{i}"), "text"));
     assert_eq!((n.take_acks(1).len(), n.take_recvs(2).len()), (101, 101));
     let per_message = (msg_count(&n) - before) as f64 / 100.0;
-    assert!(per_message <= 9.0, "{per_message} mails for a message, credits included");
+    assert!(per_message <= 9.0, "{per_message} shard messages per chat message, including credit");
 }

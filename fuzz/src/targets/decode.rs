@@ -1,16 +1,21 @@
-//! The client frame decoder: arbitrary bytes, cut anywhere, at any version.
+//! Fuzzes the binary client protocol decoder. The result must not depend on how the stream is split into chunks, and
+//! every decoded frame must survive a round trip.
 //!
-//! Input: one byte of version (high bit: adopt the version of each CONNECT), one byte whose low nibble counts the piece
-//! bytes that follow, then the stream. The stream is cut into pieces of the given lengths, over and over; after a
-//! piece byte with the high bit at most one frame is read before the next piece is fed.
+//! Input layout:
+//!
+//! 1. The protocol version (one byte). If the high bit is set, the decoder adopts the version of each CONNECT.
+//! 2. The number of chunk specs (low four bits of one byte).
+//! 3. The chunk specs, one byte each, used cyclically. The low seven bits are the chunk length minus 1. If the high bit
+//!    is set, at most one frame is read before the next chunk is fed.
+//! 4. The stream.
 
 use bytes::{Bytes, BytesMut};
 use wukong_proto::{Decoder, Detection, FRAME_BODY_MAX, Frame, MAX_VERSION, Violation, decode_one, detect, encode};
 
-/// Each frame with the version it was read at, and how it ended.
+/// The decoded frames, each with the version used to decode it, and the violation that ended decoding, if any.
 type DecodeResult = (Vec<(u8, Frame)>, Option<Violation>);
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     let [first, count, rest @ ..] = input else {
         return;
@@ -93,14 +98,16 @@ fn decode_one_by_one(stream: &Bytes, mut version: u8, adopt_version: bool) -> De
     }
 }
 
-/// What was decoded can be encoded, and that is the same frame in its only canonical form.
+/// Checks that a decoded frame can be encoded, decodes to the same frame, and encodes to the same bytes again.
 fn round_trip(frame: &Frame, version: u8) {
     let mut out = BytesMut::new();
-    encode(frame, version, &mut out).expect("a decoded frame fits its version");
+    encode(frame, version, &mut out).expect("a decoded frame can be encoded in its version");
     let encoded = out.freeze();
-    let Ok(Some((decoded, consumed))) = decode_one(&encoded, version) else { panic!("{frame:?} became {encoded:?}") };
+    let Ok(Some((decoded, consumed))) = decode_one(&encoded, version) else {
+        panic!("{frame:?} was encoded as {encoded:?}, which does not decode")
+    };
     assert_eq!((&decoded, consumed), (frame, encoded.len()));
     let mut out = BytesMut::new();
-    encode(&decoded, version, &mut out).expect("it fitted before");
+    encode(&decoded, version, &mut out).expect("the same frame was encoded before");
     assert_eq!(out, encoded);
 }

@@ -1,6 +1,6 @@
-//! Flight recordings: arbitrary bytes behind a header that is right, and without one.
+//! Fuzzes the reader of flight recordings, with a valid, partial or missing header.
 //!
-//! Input: items. What is read can be written, and is read again as the same.
+//! The input is the sequence of recorded items. Items that decode must encode and decode again to the same values.
 
 use bytes::Bytes;
 use wukong_core::flight::{Encoder, Header, ItemReader, RecordedInput, RecorderKey, RecordingError, RecordingItem};
@@ -20,15 +20,15 @@ fn header() -> Header {
     }
 }
 
-/// A file that holds only the header, and who writes on.
+/// Returns an encoder and a recording that contains only the header.
 fn start_recording() -> (Encoder, Vec<u8>) {
     let mut file = Vec::new();
     (Encoder::start(&header(), &KEY, &mut file), file)
 }
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
-    // No header, or the front of one.
+    // Try the input with no header and with partial headers.
     for prefix in [&b""[..], b"WKFLIGHT", &start_recording().1[..9]] {
         let file = Bytes::from([prefix, input].concat());
         if let Ok((_, items)) = ItemReader::open(file, &KEY) {
@@ -38,13 +38,13 @@ pub fn run(input: &[u8]) {
     let (mut encoder, mut reencoded) = start_recording();
     let file = Bytes::from([&reencoded[..], input].concat());
     let mut items_read = Vec::new();
-    for item in ItemReader::open(file.clone(), &KEY).expect("a header").1 {
+    for item in ItemReader::open(file.clone(), &KEY).expect("the header is valid").1 {
         match &item {
             Ok(RecordingItem::Handled { now, input: RecordedInput::Input(input) }) => {
                 encoder.encode_input(*now, input, &mut reencoded)
             }
             Ok(RecordingItem::Drained { hash }) => encoder.encode_drain(*hash, &mut reencoded),
-            // The encoder counts mail by itself.
+            // A shard message cannot be re-encoded, because the encoder assigns its number.
             Ok(RecordingItem::Handled { input: RecordedInput::ShardMsg { .. }, .. }) => return,
             Err(error) => {
                 assert!(matches!(error, RecordingError::Corrupt { at } if *at < file.len()), "{error}");
@@ -53,6 +53,6 @@ pub fn run(input: &[u8]) {
         }
         items_read.push(format!("{item:?}"));
     }
-    let reread = ItemReader::open(reencoded.into(), &KEY).expect("a header").1;
+    let reread = ItemReader::open(reencoded.into(), &KEY).expect("the header is valid").1;
     assert_eq!(reread.map(|item| format!("{item:?}")).collect::<Vec<_>>(), items_read);
 }

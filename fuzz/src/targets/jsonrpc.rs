@@ -1,7 +1,7 @@
-//! The JSON-RPC decoder: arbitrary bytes, as a stream cut anywhere and as messages; and what a client reads.
+//! Fuzzes the server's JSON-RPC decoder, in stream mode and in message mode, and the client's reply parser.
 //!
-//! Input: one byte that counts the piece bytes that follow (low nibble), then the text. The text is cut into pieces of the given
-//! lengths, over and over.
+//! Input layout: the number of chunk specs (low four bits of one byte), the chunk specs, and the text. Each spec is one
+//! byte whose low seven bits are the chunk length minus 1. The specs are used cyclically to split the text.
 
 use bytes::{Bytes, BytesMut};
 use wukong_proto::jsonrpc::{self, Decoder, Document, ErrorKind, Reply, ReplyBody, RequestError};
@@ -9,7 +9,7 @@ use wukong_proto::{Frame, Recv, Text};
 
 type DecodeResults = Vec<Result<Document, RequestError>>;
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     let Some((count, rest)) = input.split_first() else {
         return;
@@ -23,7 +23,7 @@ pub fn run(input: &[u8]) {
     decode_in_chunks(&text, chunk_specs, true);
     let as_messages = decode_in_chunks(&text, &[], true);
     for (document, stream) in as_messages.iter().zip(&as_stream) {
-        // Only the end of the message and the separator make a difference.
+        // The two modes may differ only at the end of the message or at a record separator (0x1E).
         assert!(document == stream || text.contains(&0x1E) || document.is_err());
     }
     for result in as_stream.iter().chain(&as_messages) {
@@ -38,7 +38,7 @@ pub fn run(input: &[u8]) {
         jsonrpc::put_reply(&reply, &mut out);
         let encoded = out.freeze();
         match (jsonrpc::parse_reply(&encoded), reply.body) {
-            // An object loses the white space around it.
+            // A payload that is a JSON object loses its surrounding whitespace.
             (Ok(Reply { body: ReplyBody::Recv(actual), .. }), ReplyBody::Recv(expected)) => {
                 assert_eq!(actual.payload.trim_ascii(), expected.payload.trim_ascii(), "{encoded:?}");
                 let payload = expected.payload.clone();
@@ -55,7 +55,7 @@ fn decode_in_chunks(text: &Bytes, chunk_specs: &[u8], message_mode: bool) -> Dec
     while !rest.is_empty() {
         let len = specs.next().map_or(rest.len(), |spec| usize::from(spec & 0x7F) + 1);
         decoder.feed(rest.split_to(len.min(rest.len())));
-        // Some pieces wait for the next.
+        // Sometimes feed another chunk before decoding.
         if message_mode && len.is_multiple_of(3) && !rest.is_empty() {
             continue;
         }
@@ -77,17 +77,17 @@ fn decode_in_chunks(text: &Bytes, chunk_specs: &[u8], message_mode: bool) -> Dec
     results
 }
 
-/// What was decoded can be written, and means the same.
+/// Checks that a decoded request can be encoded and decodes to the same request.
 fn round_trip(frame: &Frame, id: &Text) {
     let mut out = BytesMut::new();
     match frame {
         Frame::Connect(connect) => jsonrpc::put_connect(id, connect, &mut out),
         Frame::Send(send) => jsonrpc::put_send(id, send, &mut out),
-        // The id of a RECVACK is of no use.
+        // A RECVACK has no response, so it is encoded without an ID.
         Frame::RecvAck(ack) => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Ping => jsonrpc::put_ping(id, &mut out),
         Frame::Disconnect(disconnect) => jsonrpc::put_disconnect_request(id, disconnect, &mut out),
-        other => panic!("no client says {other:?}"),
+        other => panic!("not a client frame: {other:?}"),
     }
     let encoded = out.freeze();
     let decoded = decode_in_chunks(&encoded, &[], true);
@@ -95,7 +95,7 @@ fn round_trip(frame: &Frame, id: &Text) {
     assert_eq!(decoded, [Ok(Document::Frame(frame.clone(), id.clone()))], "{encoded:?}");
 }
 
-/// Every refusal can be answered.
+/// Checks that the error response to a rejected request is valid and carries the request's ID.
 fn check_refusal(refusal: &RequestError) {
     let mut out = BytesMut::new();
     jsonrpc::put_error(&refusal.id, 0, &refusal.kind, &mut out);

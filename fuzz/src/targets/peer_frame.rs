@@ -1,7 +1,8 @@
-//! Frames between nodes: arbitrary bytes, decoded as they are, and handed to a shard's links twice.
+//! Fuzzes the decoder of frames between nodes, and the `Links` state machine that receives them.
 //!
-//! Input: a frame. It is read by the codec, and by the links of node 2, to which a link from node 1 is open; then again with the
-//! addresses and numbers set right, so that its items and packs are reached.
+//! The input is one frame. It is passed to the codec and to the links of node 2, which has an open link from node 1. If
+//! it decodes, it is passed twice more with valid addresses and sequence numbers, so that its contents are processed
+//! too.
 
 use bytes::Bytes;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardId, StoreId};
@@ -12,14 +13,14 @@ use wukong_proto::peer::{Frame, decode_frame, encode_frame, frame_class, frame_s
 
 const PEER: NodeId = NodeId(1);
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     let mut links = links();
     receive_frame(&mut links, &bytes);
     let Ok(frame) = decode_frame(&bytes) else { return };
     assert_eq!((frame_class(&bytes), frame_shard(&bytes)), (Some(frame.class), Some(frame.shard)));
-    // What was decoded can be encoded, and that is the same frame.
+    // A decoded frame must survive a round trip.
     let encoded = encode_frame(&frame);
     assert_eq!(decode_frame(&encoded).as_ref(), Ok(&frame));
 
@@ -61,5 +62,5 @@ fn receive_frame(links: &mut Links, frame: &Bytes) {
     assert_eq!(after.items_in, before.items_in + items.len() as u64);
     let mut out = Vec::new();
     links.flush(Instant(0), &mut out);
-    assert!(out.len() <= 1, "a frame or a reset");
+    assert!(out.len() <= 1, "expected at most one frame or reset");
 }

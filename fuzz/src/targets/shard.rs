@@ -1,7 +1,9 @@
-//! Whole shards: one node, one of two shards, or three nodes, fed whatever the bytes choose.
+//! Fuzzes complete shards with client frames, API calls, clock jumps and faults. The cluster is one node with one or
+//! two shards, or three nodes.
 //!
-//! Input: one byte of plan, then actions, each a byte and what it reads (`fuzz/src`). The store always answers in the end; then every
-//! call was answered exactly once, and a stop leaves nothing.
+//! The first input byte selects the `ClusterSetup`. The rest is a sequence of actions, each one byte followed by its
+//! arguments (see `run_action`). At the end, all held operations complete. Every call must then have exactly one
+//! response, and a graceful shutdown must complete.
 
 use crate::calls;
 use crate::frames::{self, ClientProtocol};
@@ -14,15 +16,15 @@ use std::collections::BTreeMap;
 use wukong_core::error::StoreFault;
 use wukong_core::{CloseCause, Input, Transport};
 
-/// Actions of one run: beyond it the rest of the input is left.
+/// Maximum number of actions per run. The rest of the input is ignored.
 const ACTIONS_MAX: usize = 400;
 
 thread_local! {
-    /// Nodes that serve, by plan: they take long to start.
+    /// A ready cluster for each setup. Each run clones one, because starting a cluster is slow.
     static CLUSTER_CACHE: RefCell<BTreeMap<ClusterSetup, Cluster>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     let mut f = FuzzInput(input);
     let n = f.u8();
@@ -47,7 +49,7 @@ pub fn run(input: &[u8]) {
 
 fn run_action(cluster: &mut Cluster, setup: ClusterSetup, f: &mut FuzzInput<'_>) {
     let n = f.u8();
-    // Which node, where it matters.
+    // The top three bits select the node, and the low five bits select the action.
     let node = usize::from(n >> 5) % usize::from(setup.nodes);
     match n & 31 {
         0..3 => login(cluster, node, f),
@@ -62,7 +64,7 @@ fn run_action(cluster: &mut Cluster, setup: ClusterSetup, f: &mut FuzzInput<'_>)
         10 => {
             with_conn(cluster, f, |cluster, id, f| cluster.receive_bytes(id, Bytes::copy_from_slice(f.short_bytes())))
         }
-        // One frame in two pieces, or the same many times.
+        // Action 11 splits a frame into two chunks. Action 12 repeats a frame many times.
         11 => with_conn(cluster, f, |cluster, id, f| {
             let mut bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
             let front = bytes.split_to(bytes.len().min(f.u8().into()));
@@ -165,7 +167,7 @@ fn hook_action(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
 }
 
 fn link_action(cluster: &mut Cluster, setup: ClusterSetup, node: usize, f: &mut FuzzInput<'_>) {
-    // One node hears of others that are not there.
+    // `other` may not exist, so a standalone node also receives frames from unknown peers.
     let other = usize::from(f.below(3));
     match f.below(4) {
         0 if other < setup.nodes.into() && other != node => cluster.link_down(node, other),

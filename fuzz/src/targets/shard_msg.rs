@@ -1,6 +1,7 @@
-//! Mail between nodes: arbitrary bytes as a bundle, and as a frame of class Mail.
+//! Fuzzes the encoding of shard messages between nodes. The input is used both as a link frame and as a batch of
+//! messages.
 //!
-//! What decodes is sent over a link in small parts, and has to arrive as it left.
+//! If the batch decodes, its messages are sent over a link in small fragments and must arrive unchanged.
 
 use bytes::Bytes;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, ShardId, StoreId};
@@ -36,7 +37,7 @@ fn receive_frame(frame: Vec<u8>) {
     links.flush(NOW, &mut Vec::new());
 }
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     receive_frame(input.to_vec());
     let Ok(msgs) = decode(input, Clocks { writer: Instant(7), reader: NOW }) else { return };
@@ -44,11 +45,11 @@ pub fn run(input: &[u8]) {
     msgs.iter().for_each(|msg| sender.send(addr(2), msg.clone()));
     sender.flush(NOW, &mut out);
     for output in out {
-        let Output::Frame { frame, .. } = output else { panic!("a reset") };
-        // The beginning of a real frame, so that the addresses are right.
+        let Output::Frame { frame, .. } = output else { panic!("unexpected link reset") };
+        // Prefix the input with the start of a real frame, so that it passes the address checks.
         receive_frame([&frame[..input.len() % frame.len()], input].concat());
         if let Some(received) = receiver.receive(NOW, NodeId(1), &frame) {
-            delivered.extend(decode(&received.batch, received.clocks).expect("written here"));
+            delivered.extend(decode(&received.batch, received.clocks).expect("the batch was encoded by the sender"));
         }
     }
     assert_eq!(format!("{delivered:?}"), format!("{msgs:?}"));

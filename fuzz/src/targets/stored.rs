@@ -1,6 +1,8 @@
-//! What lies on disk: rows, records, keys and entries of slots' logs, arbitrary but for their checksums.
+//! Fuzzes the on-disk formats: rows, message records, keys and slot log entries. A valid checksum is added, so that the
+//! input reaches the decoders.
 //!
-//! Input: one byte that says what it is, then its body. An entry of a slot's log has its length before it; the rows that it reads follow.
+//! The first input byte selects the format and the rest is the body. A slot log entry is prefixed with its length and
+//! followed by the rows that its command reads.
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
@@ -15,7 +17,7 @@ use wukong_core::tables::{Command, Outcome};
 
 const SLOT: SlotId = SlotId(3);
 
-/// Checks one input, and panics on a violation.
+/// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     let Some((selector, body)) = input.split_first() else { return };
     let table = &TABLES[usize::from(*selector) % TABLES.len()];
@@ -33,14 +35,14 @@ pub fn run(input: &[u8]) {
     assert!(Command::from_entry(&raw).is_err() || raw.len() > 4);
 }
 
-/// The body as a row of format 1 whose checksum is right.
+/// Returns `body` as a row with format version 1 and a valid checksum.
 fn with_checksum(body: &[u8]) -> Bytes {
     let mut row = [&[1], body].concat();
     append_checksum(&mut row, 0);
     row.into()
 }
 
-/// A row is damaged, or it is what writing it gives.
+/// Checks that a row is either rejected as corrupt or re-encodes to the same bytes.
 fn check_row(table: &Table, row: &Bytes) {
     if let Some(reencoded) = (table.reencode)(&keys::log(SLOT, ChannelNo(1), 7), row) {
         assert_eq!(reencoded, row, "{}", table.name);
@@ -57,7 +59,7 @@ fn check_record(bytes: &Bytes) {
     }
 }
 
-/// What a key is parsed to, gives that key.
+/// Checks that parsing a key and building it again gives the same key.
 fn check_keys(body: &[u8]) {
     let mut f = FuzzInput(body);
     let uid = f.name();
@@ -101,7 +103,8 @@ fn check_keys(body: &[u8]) {
     }
 }
 
-/// An entry is damaged, or it is what encoding gives; and it can be applied, whatever the rows are that it reads.
+/// Checks that an entry is either rejected as corrupt or re-encodes to the same bytes, and that its command applies
+/// deterministically to arbitrary rows.
 fn check_entry(f: &mut FuzzInput<'_>) {
     let len = usize::from(f.u16() & 0x3FF);
     let entry = with_checksum(f.bytes(len));
@@ -119,14 +122,14 @@ fn check_entry(f: &mut FuzzInput<'_>) {
         let contains_index = key.windows(8).any(|part| part == index.to_be_bytes());
         assert!(
             contains_index || key[2] == keys::table::OBSOLETE_LIST || reads.contains(key),
-            "{command:?} writes {key:?} unread"
+            "{command:?} writes {key:?} without reading it"
         );
         let table = Table::for_key(Family::Meta, key).unwrap_or_else(|| panic!("no table has {key:?}"));
         assert!(row.as_ref().is_none_or(|row| (table.reencode)(key, row).is_some()), "{}: {row:?}", table.name);
     }
 }
 
-/// A row that a command may find.
+/// Generates a row for a command to read, or `None` for a missing row.
 fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
     Some(match f.below(9) {
         0 => return None,

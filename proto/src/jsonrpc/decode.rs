@@ -1,4 +1,4 @@
-//! What a client sends, cut into documents.
+//! Splits the bytes from a JSON-RPC client into documents. The `read` module parses each document.
 
 use alloc::vec::Vec;
 
@@ -8,44 +8,53 @@ use super::read::read;
 use super::{DEPTH_MAX, Document, ErrorKind, RequestError};
 use crate::text::Text;
 
-/// Stands between two messages that wait (RFC 7464): no JSON text holds this byte, so a client that sends it ends its message there.
+/// The ASCII record separator (as in RFC 7464), which the decoder inserts between buffered WebSocket messages. Valid
+/// JSON never contains this byte. If a client sends it, the decoder treats it as the end of a message.
 const SEPARATOR: u8 = 0x1E;
 
-/// Cuts received bytes into documents: a stream that is cut anywhere (TCP), or messages none of whose documents goes on in the
-/// next (WebSocket). `feed` a chunk, then call `next` until it returns `None`.
+/// An incremental decoder for the documents from a JSON-RPC client.
 ///
-/// A document that lies within one chunk shares its memory. With nothing buffered the decoder owns no heap memory.
+/// The input is either a byte stream that may be split anywhere (TCP), or a sequence of messages (WebSocket). A
+/// document cannot span messages. Call [`feed`](Self::feed) with a chunk, then call [`next`](Self::next) until it
+/// returns `None`.
+///
+/// A document that lies within one chunk shares the chunk's memory. The decoder holds no heap memory while nothing is
+/// buffered.
 #[derive(Clone, Debug)]
 pub struct Decoder {
+    /// Whether each chunk is a complete WebSocket message, rather than a part of a byte stream.
     message_framed: bool,
     scanner: Scanner,
-    /// The beginning of a document whose chunk ended; only of a stream.
+    /// The start of a document that spans chunks. Always empty if `message_framed` is set.
     partial: Vec<u8>,
-    /// What follows `partial`: the unread part of a chunk.
+    /// The unread part of the current chunk, which follows `partial` in the input.
     chunk: Bytes,
-    /// What follows `chunk`.
+    /// Bytes that were fed before `chunk` was fully read. They follow `chunk` in the input.
     backlog: Vec<u8>,
 }
 
-/// Where within a document the bytes have come to.
+/// Finds the end of a document by tracking brackets and strings, without validating the JSON.
 #[derive(Clone, Copy, Debug, Default)]
 struct Scanner {
+    /// The number of open objects and arrays. 0 between documents.
     depth: usize,
+    /// Whether the scanner is inside a string.
     quoted: bool,
+    /// Whether the previous byte started an escape sequence.
     escaped: bool,
 }
 
 enum ScanResult {
-    /// The document ends before this byte.
+    /// The document ends before this offset.
     End(usize),
-    /// The message ends before this byte.
+    /// A `SEPARATOR` at this offset ends the message before the document is complete.
     Separator(usize),
     TooDeep,
     Incomplete,
 }
 
 impl Scanner {
-    /// Looks for the end of the document.
+    /// Scans `bytes` for the end of the current document, continuing from the previous call.
     fn scan(&mut self, bytes: &[u8], message_framed: bool) -> ScanResult {
         for (at, byte) in bytes.iter().enumerate() {
             match byte {
@@ -57,7 +66,7 @@ impl Scanner {
                 b'{' | b'[' if self.depth == DEPTH_MAX => return ScanResult::TooDeep,
                 b'{' | b'[' => self.depth += 1,
                 b'}' | b']' => {
-                    // What begins a document opens it, so this is never the first.
+                    // A document starts with an opening bracket, so `depth` is at least 1 here.
                     self.depth = self.depth.saturating_sub(1);
                     if self.depth == 0 {
                         return ScanResult::End(at + 1);
@@ -71,7 +80,8 @@ impl Scanner {
 }
 
 impl Decoder {
-    /// A decoder of messages (each fed chunk is a whole one), or of a stream.
+    /// Creates a decoder. If `message_framed` is `true`, each chunk must be a complete WebSocket message. Otherwise the
+    /// chunks form a byte stream.
     #[must_use]
     pub fn new(message_framed: bool) -> Decoder {
         Decoder {
@@ -83,13 +93,13 @@ impl Decoder {
         }
     }
 
-    /// Bytes fed and not yet returned as documents.
+    /// Returns the number of bytes that were fed but not yet returned as documents.
     #[must_use]
     pub fn buffered(&self) -> usize {
         self.partial.len() + self.chunk.len() + self.backlog.len()
     }
 
-    /// Appends received bytes. Copies only if earlier bytes still wait.
+    /// Appends received bytes to the input. They are copied only if `next` has not read all earlier input yet.
     pub fn feed(&mut self, bytes: Bytes) {
         if self.chunk.is_empty() && self.backlog.is_empty() {
             self.chunk = bytes;
@@ -101,12 +111,14 @@ impl Decoder {
         self.backlog.extend_from_slice(&bytes);
     }
 
-    /// The next document; none if more bytes are needed. After a refusal the decoder goes on with the next document, or with the
-    /// next message if it cannot be told where the document ends; of a stream the rest is then lost.
+    /// Returns the next document, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The document cannot be acted on.
-    #[allow(clippy::should_implement_trait, reason = "an iterator would have to end, this one resumes after `feed`")]
+    ///
+    /// Returns a [`RequestError`] if the document is invalid, and then continues with the next document. If the end of
+    /// the invalid document cannot be determined, the decoder drops the rest of the message, or all buffered bytes of a
+    /// byte stream.
+    #[allow(clippy::should_implement_trait, reason = "unlike an iterator, the decoder resumes after `feed`")]
     pub fn next(&mut self) -> Result<Option<Document>, RequestError> {
         loop {
             if self.chunk.is_empty() {
@@ -143,7 +155,7 @@ impl Decoder {
         }
     }
 
-    /// Skips what stands between documents. False: nothing is left of the chunk.
+    /// Skips whitespace and separators up to the start of a document. Returns `false` if that exhausts the chunk.
     fn skip_to_document(&mut self) -> Result<bool, RequestError> {
         let message_framed = self.message_framed;
         let is_separator = |b: &u8| matches!(b, b' ' | b'\t' | b'\n' | b'\r') || message_framed && *b == SEPARATOR;
@@ -159,7 +171,8 @@ impl Decoder {
         }
     }
 
-    /// What was gathered and this much of the chunk; what follows begins another document.
+    /// Removes and returns `partial` plus the first `len` bytes of the chunk, and resets the scanner for the next
+    /// document.
     fn take(&mut self, len: usize) -> Bytes {
         self.scanner = Scanner::default();
         let mut head = self.chunk.split_to(len);
@@ -174,7 +187,7 @@ impl Decoder {
         head
     }
 
-    /// The rest of the message cannot be read either.
+    /// Drops the rest of the current message, or all buffered bytes of a byte stream, and returns `error`.
     fn drop_message(&mut self, error: RequestError) -> RequestError {
         let end = if self.message_framed { self.chunk.iter().position(|b| *b == SEPARATOR) } else { None };
         self.take(end.unwrap_or(self.chunk.len()));

@@ -1,6 +1,7 @@
-//! Members of a JSON object by name, and their values. Names are matched without regard to case, members that nobody asks for are
-//! skipped, of two with the same name the last one counts (wire-protocol 9.1). Some clients write snake_case: that counts
-//! where the name proper is missing.
+//! Looks up the fields of a JSON object by name and converts their values (wire-protocol 9.1).
+//!
+//! Names are case-insensitive, unknown fields are skipped, and the last of several duplicates wins. Some clients use
+//! snake_case names, which apply if the camelCase field is absent or null.
 
 use alloc::string::String;
 use core::fmt;
@@ -15,14 +16,17 @@ use crate::TEXT_MAX;
 use crate::codes::{Flags, Setting};
 use crate::text::Text;
 
-/// A value as its JSON text, which lies in a document; none if the member is absent.
+/// The unparsed value of a field.
 #[derive(Clone, Copy, Debug)]
 pub struct RawField<'a> {
+    /// The buffer that `json` points into. Values are sliced from it without copying.
     pub document: &'a Bytes,
+    /// The raw JSON of the value, or `None` if the field is absent.
     pub json: Option<&'a str>,
 }
 
-/// The members with these names; none if `json` is not an object.
+/// Returns the fields of `json` in the order of `names`, or `None` if `json` is not a valid object. `json` must be a
+/// slice of `document`.
 pub fn read_fields<'a, const N: usize>(
     document: &'a Bytes,
     json: &'a str,
@@ -34,7 +38,7 @@ pub fn read_fields<'a, const N: usize>(
     Some(found.map(|json| RawField { document, json }))
 }
 
-/// The names asked for; reads an object into the value of each.
+/// Deserializes an object into the raw value of each requested field.
 struct FieldsVisitor<const N: usize>(&'static [&'static str; N]);
 
 impl<'a, const N: usize> DeserializeSeed<'a> for FieldsVisitor<N> {
@@ -76,9 +80,10 @@ impl<'a, const N: usize> Visitor<'a> for FieldsVisitor<N> {
     }
 }
 
-/// One name: its place among those asked for.
+/// Deserializes a field name into its index among the requested names.
 struct NameVisitor(&'static [&'static str]);
 
+/// The spelling in which a field name matched, with its index among the requested names.
 enum NameMatch {
     Camel(usize),
     Snake(usize),
@@ -109,23 +114,23 @@ impl Visitor<'_> for NameVisitor {
     }
 }
 
-/// Whether `name` is the snake_case of `known`: `channel_id` of `channelId`.
+/// Returns `true` if `name` is the snake_case form of `known`, ignoring case. Example: `channel_id` for `channelId`.
 fn is_snake(name: &str, known: &str) -> bool {
     let snake = known.bytes().flat_map(|b| b.is_ascii_uppercase().then_some(b'_').into_iter().chain([b]));
     name.bytes().map(|b| b.to_ascii_lowercase()).eq(snake.map(|b| b.to_ascii_lowercase()))
 }
 
-/// The value of a member is not what it has to be.
+/// The error for a field value that has the wrong type or is out of range.
 #[derive(Clone, Copy, Debug)]
 pub struct InvalidValue;
 
 impl<'a> RawField<'a> {
-    /// The JSON text; none if the member is absent or null.
+    /// Returns the raw JSON, or `None` if the field is absent or null.
     pub fn non_null(self) -> Option<&'a str> {
         self.json.filter(|json| *json != "null")
     }
 
-    /// A string; empty if the member is absent.
+    /// Parses a string of any length. Returns an empty string if the field is absent or null.
     pub fn string(self) -> Result<Text, InvalidValue> {
         let Some(json) = self.non_null() else { return Ok(Text::EMPTY) };
         match unquote_plain(json) {
@@ -134,18 +139,19 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// A string that is at most as long as the binary protocol carries; empty if the member is absent.
+    /// Parses a string of at most `TEXT_MAX` bytes, the limit of the binary protocol. Returns an empty string if the
+    /// field is absent or null.
     pub fn text(self) -> Result<Text, InvalidValue> {
         let text = self.string()?;
         if text.len() <= TEXT_MAX { Ok(text) } else { Err(InvalidValue) }
     }
 
-    /// This part of the document, without copying it.
+    /// Converts `part`, which must be a slice of the document, into a `Text` without copying it.
     pub fn slice(self, part: &str) -> Text {
         Text::try_from(self.document.slice_ref(part.as_bytes())).unwrap_or_default()
     }
 
-    /// A whole number; zero if the member is absent.
+    /// Parses an integer. Returns 0 if the field is absent or null.
     pub fn number<T: for<'n> serde::Deserialize<'n> + Default>(self) -> Result<T, InvalidValue> {
         self.non_null().map_or_else(|| Ok(T::default()), |json| serde_json::from_str(json).map_err(|_| InvalidValue))
     }
@@ -154,7 +160,7 @@ impl<'a> RawField<'a> {
         self.number()
     }
 
-    /// The bits whose flags are set in an object.
+    /// Parses an object of boolean fields into a bit set. The field `names[i]` sets the bit `masks[i]`.
     fn bits<const N: usize>(self, names: &'static [&'static str; N], masks: [u8; N]) -> Result<u8, InvalidValue> {
         let Some(json) = self.non_null() else { return Ok(0) };
         let flags = read_fields(self.document, json, names).ok_or(InvalidValue)?;
@@ -165,17 +171,17 @@ impl<'a> RawField<'a> {
         Ok(bits)
     }
 
-    /// A `header` object.
+    /// Parses a `header` object.
     pub fn header(self) -> Result<Flags, InvalidValue> {
         self.bits(&HEADER, HEADER_BITS.map(|f| f.0)).map(Flags)
     }
 
-    /// A `setting` object.
+    /// Parses a `setting` object.
     pub fn setting(self) -> Result<Setting, InvalidValue> {
         self.bits(&SETTING, SETTING_BITS.map(|s| s.0)).map(Setting)
     }
 
-    /// A message id: a string of decimal digits, or a number.
+    /// Parses a message ID, which is either a decimal string or a number.
     pub fn message_id(self) -> Result<i64, InvalidValue> {
         match self.json.and_then(unquote_plain) {
             Some(digits) => digits.parse().map_err(|_| InvalidValue),
@@ -183,8 +189,8 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// The payload that a client sends: base64, or JSON text, in a string; or an object or an array, which stands for its own text
-    /// without white space.
+    /// Parses the payload of a client's SEND. A string must contain base64, or the JSON of an object or array. An
+    /// inline object or array becomes its JSON text without whitespace.
     pub fn payload(self) -> Result<Bytes, InvalidValue> {
         let Some(json) = self.non_null() else { return Ok(Bytes::new()) };
         match json.as_bytes().first() {
@@ -197,7 +203,7 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// The payload that a server sends: an object stands for its text as it is.
+    /// Parses the payload of a server's RECV. Unlike `payload`, this keeps the whitespace of an inline object.
     pub fn server_payload(self) -> Result<Bytes, InvalidValue> {
         match self.json {
             Some(json) if json.starts_with('{') => Ok(self.document.slice_ref(json.as_bytes())),
@@ -206,20 +212,23 @@ impl<'a> RawField<'a> {
     }
 }
 
-/// Members of `header`, and their bits, in the order in which they are written.
+/// The field names of the `header` object, in output order.
 pub const HEADER: [&str; 4] = ["noPersist", "redDot", "syncOnce", "dup"];
+/// The bit for each name in `HEADER`.
 pub const HEADER_BITS: [Flags; 4] = [Flags::NO_PERSIST, Flags::RED_DOT, Flags::SYNC_ONCE, Flags::DUP];
-/// The same of `setting`.
+/// The field names of the `setting` object, in output order.
 pub const SETTING: [&str; 4] = ["receipt", "signal", "stream", "topic"];
+/// The bit for each name in `SETTING`.
 pub const SETTING_BITS: [Setting; 4] = [Setting::RECEIPT, Setting::SIGNAL, Setting::STREAM, Setting::TOPIC];
 
-/// What stands between the quotes of a string without escapes.
+/// Returns the content of a JSON string, or `None` if `json` is not a string or contains escapes.
 fn unquote_plain(json: &str) -> Option<&str> {
     let inner = json.strip_prefix('"')?.strip_suffix('"')?;
     (!inner.as_bytes().contains(&b'\\')).then_some(inner)
 }
 
-/// No base64 begins like a JSON object or array.
+/// Decodes a payload string that holds JSON or base64. This is unambiguous, because base64 never starts with `{` or
+/// `[`.
 fn decode_text(text: &str) -> Result<Bytes, InvalidValue> {
     if !text.starts_with(['{', '[']) {
         return decode_base64(text);
@@ -228,7 +237,7 @@ fn decode_text(text: &str) -> Result<Bytes, InvalidValue> {
     if is_json { Ok(Bytes::copy_from_slice(text.as_bytes())) } else { Err(InvalidValue) }
 }
 
-/// Line breaks in the text are tolerated, as the reference does.
+/// Decodes standard base64. Line breaks are ignored, as in upstream WuKongIM.
 fn decode_base64(text: &str) -> Result<Bytes, InvalidValue> {
     let line_break = |c: char| matches!(c, '\r' | '\n');
     let decoded =
@@ -240,7 +249,7 @@ fn unescape(json: &str) -> Result<String, InvalidValue> {
     serde_json::from_str(json).map_err(|_| InvalidValue)
 }
 
-/// Valid JSON without the white space between its tokens.
+/// Removes the whitespace between the tokens of valid JSON.
 fn compact(json: &str) -> Bytes {
     let (mut quoted, mut escaped) = (false, false);
     let keep = |byte: &u8| {

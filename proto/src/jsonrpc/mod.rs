@@ -1,12 +1,13 @@
-//! JSON-RPC, the protocol of the Easy SDKs (wire-protocol 9): JSON documents for the same [`Frame`]s that the binary
-//! protocol carries.
+//! The JSON-RPC client protocol, which WuKongIM's Easy SDKs use (wire-protocol 9).
 //!
-//! - [`Decoder`] cuts what a client sends into documents and reads each one ([`Document`]);
-//! - `put_…` of [`answer`] write what a server says, those of [`request`] what a client says;
-//! - [`reply()`] reads a document of a server.
+//! A *document* is one top-level JSON value: a request, a response or a notification. Documents carry the same
+//! [`Frame`]s as the binary protocol.
 //!
-//! The id of a request is kept as the JSON text that the client wrote (a string or a number), so that its echo is the same to
-//! the byte. A notification has none: its id is the empty text.
+//! - A server reads documents with [`Decoder`] and writes them with the functions in [`response`].
+//! - A client writes documents with the functions in [`request`] and reads them with [`parse_reply`].
+//!
+//! A request ID is stored as the raw JSON that the client sent (a string or a number), so the response echoes it byte
+//! for byte. A notification has no ID, which is represented as an empty [`Text`].
 
 mod decode;
 pub(crate) mod fields;
@@ -29,50 +30,51 @@ use core::fmt;
 use crate::frame::Frame;
 use crate::text::Text;
 
-/// Deepest nesting of objects and arrays in a document.
+/// The maximum nesting depth of objects and arrays in a document.
 pub const DEPTH_MAX: usize = 64;
 
-/// What a client says with one document.
+/// A decoded document from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "it is taken apart where it is returned")]
+#[allow(clippy::large_enum_variant, reason = "callers destructure the value immediately")]
 pub enum Document {
-    /// A frame, and the id that its answer repeats.
+    /// A frame, and the request ID to echo in the response. The ID is empty for a notification.
     Frame(Frame, Text),
-    /// Something that is neither acted on nor answered: an unknown notification, the answer to a request of the server.
+    /// A document that needs no action and no response, such as an unknown notification or a response from the client.
     Ignored,
 }
 
-/// A document that cannot be acted on. It was consumed.
+/// The error for an invalid document from a client. The decoder has already consumed the document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestError {
-    /// Its id as far as it can be told, for the error response.
+    /// The request ID to echo in the error response. Empty if it could not be determined.
     pub id: Text,
-    /// What is wrong.
+    /// The reason why the document is invalid.
     pub kind: ErrorKind,
 }
 
-/// What is wrong with a document.
+/// The reason why a document is invalid. The `Display` text is sent to the client as the error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// It is not JSON in UTF-8, or not an object; the rest of the message was dropped.
+    /// The document is not a JSON object in valid UTF-8. The decoder drops the rest of the message.
     Syntax,
-    /// The message ends inside it.
+    /// The WebSocket message ends before the document is complete.
     Truncated,
-    /// It nests deeper than [`DEPTH_MAX`]; the rest of the message was dropped.
+    /// The nesting depth exceeds [`DEPTH_MAX`]. The decoder drops the rest of the message.
     TooDeep,
-    /// Arrays of requests are not supported.
+    /// The document is a batch (an array of requests), which is not supported.
     Batch,
-    /// The protocol version is not "2.0".
+    /// The `jsonrpc` field is not `"2.0"`.
     Version,
-    /// The id is neither text nor a number, or longer than [`ID_MAX`].
+    /// The ID is not a string or a number, or is longer than [`ID_MAX`] bytes.
     Id,
-    /// It is neither a request nor a notification nor a response.
+    /// The document is not a request, a notification or a response.
     InvalidEnvelope,
-    /// There is no such method. The name is empty if it is longer than [`NAME_MAX`].
+    /// The method with this name does not exist. The decoder leaves the name empty if it is longer than
+    /// [`METHOD_NAME_MAX`] bytes.
     Method(Text),
-    /// The method needs an id, for there is an answer.
+    /// The method has a response, but the request has no ID.
     NoId,
-    /// This parameter is missing or wrong.
+    /// The parameter with this name is missing or invalid.
     Param(&'static str),
 }
 
@@ -80,15 +82,15 @@ impl fmt::Display for ErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ErrorKind::Syntax => f.write_str("not a JSON object"),
-            ErrorKind::Truncated => f.write_str("the message ends inside a document"),
-            ErrorKind::TooDeep => write!(f, "nested deeper than {DEPTH_MAX}"),
+            ErrorKind::Truncated => f.write_str("incomplete JSON document at the end of the message"),
+            ErrorKind::TooDeep => write!(f, "JSON nesting exceeds {DEPTH_MAX} levels"),
             ErrorKind::Batch => f.write_str("batches are not supported"),
             ErrorKind::Version => f.write_str("jsonrpc must be \"2.0\""),
-            ErrorKind::Id => f.write_str("id must be a short string or a number"),
-            ErrorKind::InvalidEnvelope => f.write_str("neither request, notification nor response"),
+            ErrorKind::Id => f.write_str("id must be a string or a number of at most 255 bytes"),
+            ErrorKind::InvalidEnvelope => f.write_str("not a valid request, notification or response"),
             ErrorKind::Method(name) => write!(f, "unknown method: {name}"),
-            ErrorKind::NoId => f.write_str("a request needs an id"),
-            ErrorKind::Param(name) => write!(f, "missing or wrong: {name}"),
+            ErrorKind::NoId => f.write_str("this method requires a request id"),
+            ErrorKind::Param(name) => write!(f, "missing or invalid parameter: {name}"),
         }
     }
 }

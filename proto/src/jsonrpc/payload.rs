@@ -1,4 +1,4 @@
-//! Payloads that are JSON objects: which of them may stand as such in a document of the server.
+//! Decides whether a message payload can be sent to a JSON-RPC client as an inline JSON object instead of base64.
 
 use core::fmt;
 
@@ -6,20 +6,22 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 
 use super::DEPTH_MAX;
 
-/// How a client gets the payloads of its messages.
+/// The encoding of message payloads that are sent to a JSON-RPC client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PayloadFormat {
-    /// One that is a JSON object as that object, any other in base64: what today's Easy SDKs read.
+    /// A payload that is a JSON object is sent inline, and any other payload as base64. Current Easy SDKs expect this.
     Objects,
-    /// All in base64: for a client whose CONNECT names a version.
+    /// All payloads are sent as base64. Used for clients that specify a version in CONNECT.
     Base64,
 }
 
-/// The document and its parameters lie around the payload.
+/// The maximum nesting depth of an inline payload. The document and its `params` object use the other two levels.
 const PAYLOAD_DEPTH_MAX: usize = DEPTH_MAX - 2;
 
-/// The text of a payload that is a JSON object, without the white space around it. What a strict reader would stumble over is none:
-/// half of a surrogate pair, a number that no `f64` holds, endless nesting. A sender could use it to cut off whoever receives it.
+/// Returns the payload without surrounding whitespace if it is a JSON object that is safe to send inline.
+///
+/// Returns `None` for anything that a strict parser would reject, including unpaired surrogates, numbers outside the
+/// range of `f64`, and excessive nesting. Otherwise a sender could use such a payload to disconnect the recipients.
 pub fn as_object(payload: &[u8]) -> Option<&str> {
     let text = payload.trim_ascii();
     if text.first() != Some(&b'{') {
@@ -32,7 +34,7 @@ pub fn as_object(payload: &[u8]) -> Option<&str> {
     Some(text)
 }
 
-/// Any value that nests no deeper than this; every part of it is read, and dropped.
+/// Fully parses and discards a JSON value. Fails if the value nests more than `depth` levels.
 #[derive(Clone, Copy)]
 struct DepthLimitedValue {
     depth: usize,

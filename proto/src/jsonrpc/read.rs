@@ -1,4 +1,4 @@
-//! One document of a client: its envelope, its method, its parameters (wire-protocol 9.1 and 9.2).
+//! Parses one JSON-RPC document from a client into a frame (wire-protocol 9.1 and 9.2).
 
 use bytes::Bytes;
 
@@ -8,13 +8,13 @@ use crate::codes::ReasonCode;
 use crate::frame::{Connect, Disconnect, Frame, RecvAck, Send};
 use crate::text::Text;
 
-/// Longest id of a request, in bytes of JSON text.
+/// The maximum length of a request ID, in bytes of raw JSON.
 pub const ID_MAX: usize = 255;
 
-/// Longest method name that an error repeats.
+/// The maximum length in bytes of an unknown method name that is echoed in the error response.
 pub const METHOD_NAME_MAX: usize = 64;
 
-/// Reads one document, which has no white space around it.
+/// Parses one document, which must have no surrounding whitespace.
 pub fn read(document: &Bytes) -> Result<Document, RequestError> {
     let syntax = RequestError { id: Text::EMPTY, kind: ErrorKind::Syntax };
     let json = core::str::from_utf8(document).map_err(|_| syntax.clone())?;
@@ -40,18 +40,19 @@ pub fn read(document: &Bytes) -> Result<Document, RequestError> {
     match read_frame(&method, params, !id.is_empty()) {
         Ok(Some(frame)) => Ok(Document::Frame(frame, id)),
         Ok(None) => Ok(Document::Ignored),
-        Err(fault) => Err(reject(fault)),
+        Err(kind) => Err(reject(kind)),
     }
 }
 
-/// The id as it is written; empty if there is none.
+/// Validates a request ID and returns its raw JSON. Returns an empty text if the ID is absent or null.
 pub(super) fn read_id(id: RawField<'_>) -> Result<Text, ErrorKind> {
     let Some(json) = id.non_null() else { return Ok(Text::EMPTY) };
     let fits = json.len() <= ID_MAX && json.starts_with(|c: char| c == '"' || c == '-' || c.is_ascii_digit());
     if fits { Ok(id.slice(json)) } else { Err(ErrorKind::Id) }
 }
 
-/// None: it is to be ignored.
+/// Converts a method and its parameters into a frame. Returns `None` if the document must be ignored. `is_request` is
+/// `false` for a notification.
 fn read_frame(method: &str, params: RawField<'_>, is_request: bool) -> Result<Option<Frame>, ErrorKind> {
     Ok(Some(match (method, is_request) {
         ("connect" | "send", false) => return Err(ErrorKind::NoId),
@@ -70,7 +71,7 @@ fn read_frame(method: &str, params: RawField<'_>, is_request: bool) -> Result<Op
     }))
 }
 
-/// The members of `params` with these names. Null is an object without members; without `params` there is no request.
+/// Returns the named fields of `params`. A null value counts as an empty object, but an absent `params` is an error.
 fn object<'a, const N: usize>(
     params: RawField<'a>,
     names: &'static [&'static str; N],
@@ -79,7 +80,7 @@ fn object<'a, const N: usize>(
     read_fields(params.document, if json == "null" { "{}" } else { json }, names).ok_or(ErrorKind::Param("params"))
 }
 
-/// Names the parameter that is wrong.
+/// Converts an `InvalidValue` into an error that names the parameter.
 fn param<T>(name: &'static str, value: Result<T, InvalidValue>) -> Result<T, ErrorKind> {
     value.map_err(|InvalidValue| ErrorKind::Param(name))
 }
@@ -87,7 +88,7 @@ fn param<T>(name: &'static str, value: Result<T, InvalidValue>) -> Result<T, Err
 fn connect(params: RawField<'_>) -> Result<Connect, ErrorKind> {
     let names = &["uid", "token", "deviceId", "deviceFlag", "clientTimestamp", "version"];
     let [uid, token, device_id, device_flag, timestamp, version] = object(params, names)?;
-    // Today's clients name none, which matters (`PayloadFormat`).
+    // Current clients send no version. The 0 is preserved, because it selects the `PayloadFormat`.
     let version = match param("version", version.number::<i64>())? {
         0 => 0,
         named => named.clamp(1, 255) as u8,
@@ -122,7 +123,7 @@ fn send(params: RawField<'_>) -> Result<Send, ErrorKind> {
     })
 }
 
-/// None: the message id names no message.
+/// Parses the parameters of `recvack`. Returns `None` if the message ID is malformed.
 fn recv_ack(params: RawField<'_>) -> Result<Option<RecvAck>, ErrorKind> {
     let [header, message_id, message_seq] = object(params, &["header", "messageId", "messageSeq"])?;
     let flags = param("header", header.header())?;
@@ -130,7 +131,7 @@ fn recv_ack(params: RawField<'_>) -> Result<Option<RecvAck>, ErrorKind> {
     Ok(message_id.message_id().ok().map(|message_id| RecvAck { flags, message_id, message_seq }))
 }
 
-/// A goodbye is one whatever it says.
+/// Parses the parameters of `disconnect`. Invalid parameters are ignored, because the session ends in any case.
 fn disconnect(params: RawField<'_>) -> Disconnect {
     let fields = object(params, &["reasonCode", "reason"]).ok();
     fields.map_or_else(Disconnect::default, |[reason, text]| Disconnect {

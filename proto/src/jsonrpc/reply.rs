@@ -1,4 +1,4 @@
-//! One document of a server, as a client reads it (wire-protocol 9.2).
+//! Parses the JSON-RPC documents that a server sends, for use by clients (wire-protocol 9.2).
 
 use bytes::Bytes;
 
@@ -9,43 +9,46 @@ use crate::codes::ReasonCode;
 use crate::frame::{ConnAck, Disconnect, Event, Recv, SendAck};
 use crate::text::Text;
 
-/// A document of a server.
+/// A response or notification from a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// JSON text of the id that the client gave its request; empty for notifications, and for errors of no known request.
+    /// The raw JSON of the request ID. Empty for a notification, and for an error whose request could not be
+    /// identified.
     pub id: Text,
-    /// What it says.
+    /// The decoded content of the document.
     pub body: ReplyBody,
 }
 
-/// What a document of a server says.
+/// The content of a [`Reply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplyBody {
-    /// CONNECT was accepted.
+    /// The response to a successful CONNECT.
     ConnAck(ConnAck),
-    /// The outcome of a SEND, a refusal too. Its client sequence number is 0: the id tells which SEND it is.
+    /// The response to a SEND, whether accepted or rejected. `client_seq` is always 0, so use [`Reply::id`] to identify
+    /// the SEND.
     SendAck(SendAck),
-    /// The answer to a ping.
+    /// The response to a ping.
     Pong,
-    /// A request failed; the code of a refused CONNECT is its reason.
+    /// An error response, except for a rejected SEND.
     Error {
-        /// 0, or a reason.
+        /// The reason code if a CONNECT was rejected, otherwise 0.
         code: i64,
-        /// For humans.
+        /// A human-readable description of the error.
         message: Text,
     },
-    /// A message.
+    /// A notification that delivers a message.
     Recv(Recv),
-    /// An event.
+    /// A notification that delivers a message event.
     Event(Event),
-    /// The session ends.
+    /// A notification that the server is ending the session.
     Disconnect(Disconnect),
 }
 
-/// Reads one document of a server: one message of a WebSocket.
+/// Parses one document from a server, which is the content of one WebSocket message.
 ///
 /// # Errors
-/// It is none that a server sends.
+///
+/// Returns an [`ErrorKind`] if `document` is not a valid response or notification.
 pub fn parse_reply(document: &Bytes) -> Result<Reply, ErrorKind> {
     let json = core::str::from_utf8(document).map_err(|_| ErrorKind::Syntax)?;
     let envelope = read_fields(document, json, &["jsonrpc", "id", "method", "params", "result", "error"]);
@@ -53,7 +56,7 @@ pub fn parse_reply(document: &Bytes) -> Result<Reply, ErrorKind> {
     if !version.text().is_ok_and(|v| v == "2.0") {
         return Err(ErrorKind::Version);
     }
-    // Clients take any document with an id for a response.
+    // A notification must not have an ID, because clients treat any document with an ID as a response.
     let is_valid_notification =
         method.json.is_some().then(|| id.json.is_none() && result.json.is_none() && error.json.is_none());
     let body = match (is_valid_notification, error.json, result.json) {
@@ -61,7 +64,7 @@ pub fn parse_reply(document: &Bytes) -> Result<Reply, ErrorKind> {
         (Some(true), _, _) => read_notification(method, params)?,
         (None, Some(_), None) => read_error(error)?,
         (None, None, Some(json)) if json != "null" => read_result(result)?,
-        // The reference says neither.
+        // A pong has a null result. Upstream WuKongIM sends neither `result` nor `error`.
         (None, None, _) => ReplyBody::Pong,
     };
     Ok(Reply { id: read_id(id)?, body })

@@ -1,4 +1,6 @@
-//! What a client says, one document each, as the Easy SDK writes it (wire-protocol 9.3).
+//! Encodes a client's JSON-RPC requests and notifications in the same form as the Easy SDK (wire-protocol 9.3).
+//!
+//! Each function appends one document. An `id` argument is the raw JSON of the request ID, including any quotes.
 
 use bytes::BytesMut;
 
@@ -6,7 +8,7 @@ use super::writer::{ObjectWriter, object};
 use crate::frame::{Connect, Disconnect, RecvAck, Send};
 use crate::text::Text;
 
-/// `id` is the JSON text of the id; empty for a notification.
+/// Appends a request, or a notification if `id` is empty.
 fn put(method: &str, id: &Text, out: &mut BytesMut, params: impl FnOnce(&mut ObjectWriter<'_>)) {
     object(out, |request| {
         request.text("method", method);
@@ -17,7 +19,8 @@ fn put(method: &str, id: &Text, out: &mut BytesMut, params: impl FnOnce(&mut Obj
     });
 }
 
-/// Appends a CONNECT. Version 0 is not named, and there is no key.
+/// Appends a `connect` request. A version of 0 is omitted. The client key is never sent, because JSON-RPC has no
+/// payload encryption.
 pub fn put_connect(id: &Text, connect: &Connect, out: &mut BytesMut) {
     put("connect", id, out, |params| {
         params.text("uid", &connect.uid);
@@ -29,7 +32,7 @@ pub fn put_connect(id: &Text, connect: &Connect, out: &mut BytesMut) {
     });
 }
 
-/// Appends a SEND, its payload in clear.
+/// Appends a `send` request with the unencrypted payload in base64.
 pub fn put_send(id: &Text, send: &Send, out: &mut BytesMut) {
     put("send", id, out, |params| {
         params.text_if_any("clientMsgNo", &send.client_msg_no);
@@ -44,7 +47,7 @@ pub fn put_send(id: &Text, send: &Send, out: &mut BytesMut) {
     });
 }
 
-/// Appends a RECVACK.
+/// Appends a `recvack` notification.
 pub fn put_recv_ack(ack: &RecvAck, out: &mut BytesMut) {
     put("recvack", &Text::EMPTY, out, |params| {
         params.header_if_any(ack.flags);
@@ -53,12 +56,12 @@ pub fn put_recv_ack(ack: &RecvAck, out: &mut BytesMut) {
     });
 }
 
-/// Appends a PING.
+/// Appends a `ping` request.
 pub fn put_ping(id: &Text, out: &mut BytesMut) {
     put("ping", id, out, |_| {});
 }
 
-/// Appends a goodbye.
+/// Appends a `disconnect` request, or a notification if `id` is empty.
 pub fn put_disconnect_request(id: &Text, disconnect: &Disconnect, out: &mut BytesMut) {
     put("disconnect", id, out, |params| {
         params.number("reasonCode", disconnect.reason.0);

@@ -1,8 +1,10 @@
-//! What a server says, one document each: responses with the id of their request, and notifications without one (wire-protocol
-//! sections 9.2 to 9.4). Nothing here can fail.
+//! Encodes a server's JSON-RPC responses and notifications (wire-protocol 9.2 to 9.4).
 //!
-//! The members of results are there twice, as `timeDiff` and as `time_diff`: of the Easy SDKs some read the one and some the other,
-//! and some fail where one is missing, though it be zero. Of notifications, optional members are left out when they are empty.
+//! Each function appends one document and cannot fail. An `id` argument is the raw JSON of the request ID.
+//!
+//! Results contain their fields in both camelCase and snake_case (`timeDiff` and `time_diff`), even if the value is
+//! zero. The Easy SDKs differ in which spelling they read, and some fail if a field is missing. Notifications omit
+//! optional fields that are empty.
 
 use alloc::string::String;
 use core::fmt::Display;
@@ -34,7 +36,7 @@ fn put_notification(method: &str, out: &mut BytesMut, params: impl FnOnce(&mut O
     });
 }
 
-/// Appends any document of a server, as today's clients get it.
+/// Appends any response or notification. A RECV uses [`PayloadFormat::Objects`], which current clients expect.
 pub fn put_reply(reply: &Reply, out: &mut BytesMut) {
     match &reply.body {
         ReplyBody::ConnAck(ack) => put_conn_ack(&reply.id, ack, out),
@@ -47,7 +49,8 @@ pub fn put_reply(reply: &Reply, out: &mut BytesMut) {
     }
 }
 
-/// Appends the result of a CONNECT that was accepted. A refused one is an error: clients take any result for success.
+/// Appends the result of a successful CONNECT. Use [`put_error`] for a rejected CONNECT, because clients treat any
+/// result as success.
 pub fn put_conn_ack(id: &Text, ack: &ConnAck, out: &mut BytesMut) {
     put_response(id, out, |response| {
         response.object("result", |result| {
@@ -68,7 +71,8 @@ pub fn put_conn_ack(id: &Text, ack: &ConnAck, out: &mut BytesMut) {
     });
 }
 
-/// Appends an error. `code` is the reason of a refused CONNECT, else 0. Of a refused SEND see [`put_send_ack`].
+/// Appends an error response. `code` is the reason code for a rejected CONNECT, and 0 otherwise. Use [`put_send_ack`]
+/// for a rejected SEND.
 pub fn put_error(id: &Text, code: i64, message: &dyn Display, out: &mut BytesMut) {
     put_response(id, out, |response| {
         response.object("error", |error| {
@@ -78,14 +82,16 @@ pub fn put_error(id: &Text, code: i64, message: &dyn Display, out: &mut BytesMut
     });
 }
 
-/// The message of an error that carries this reason.
+/// Returns the error message for a reason code, such as `ReasonAuthFail`, or `Reason99` for an unknown code.
 #[must_use]
 pub fn reason_message(reason: ReasonCode) -> String {
     reason.name().map_or_else(|| alloc::format!("Reason{}", reason.0), |name| alloc::format!("Reason{name}"))
 }
 
-/// Appends the outcome of a SEND. A refusal is an error, with what the result would be as its data: clients take any result for
-/// success.
+/// Appends the response to a SEND.
+///
+/// A rejection is written as an error, because clients treat any result as success. The error's `data` holds the fields
+/// that the result would have.
 pub fn put_send_ack(id: &Text, ack: &SendAck, out: &mut BytesMut) {
     put_response(id, out, |response| {
         if ack.reason == ReasonCode::SUCCESS {
@@ -108,12 +114,12 @@ fn put_outcome(ack: &SendAck, result: &mut ObjectWriter<'_>) {
     }
 }
 
-/// Appends the answer to a ping. Without a result some clients hang up.
+/// Appends the response to a ping. It includes `"result":null`, because some clients disconnect if there is no result.
 pub fn put_pong(id: &Text, out: &mut BytesMut) {
     put_response(id, out, |response| response.json("result", "null"));
 }
 
-/// Appends a message with its payload in clear.
+/// Appends a `recv` notification with the unencrypted payload in the given format.
 pub fn put_recv(recv: &Recv, payloads: PayloadFormat, out: &mut BytesMut) {
     out.reserve(256 + recv.payload.len().div_ceil(3) * 4);
     put_notification("recv", out, |params| {
@@ -135,7 +141,7 @@ pub fn put_recv(recv: &Recv, payloads: PayloadFormat, out: &mut BytesMut) {
     });
 }
 
-/// Appends an event. Its JSON travels as a string; what is not UTF-8 is replaced.
+/// Appends an `event` notification. The event's JSON data is sent as a string, with invalid UTF-8 replaced by U+FFFD.
 pub fn put_event(event: &Event, out: &mut BytesMut) {
     put_notification("event", out, |params| {
         params.header_if_any(event.flags);
@@ -146,7 +152,7 @@ pub fn put_event(event: &Event, out: &mut BytesMut) {
     });
 }
 
-/// Appends the end of the session.
+/// Appends a `disconnect` notification.
 pub fn put_disconnect(disconnect: &Disconnect, out: &mut BytesMut) {
     put_notification("disconnect", out, |params| {
         params.number("reasonCode", disconnect.reason.0);

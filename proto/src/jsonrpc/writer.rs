@@ -1,4 +1,4 @@
-//! JSON text, written straight into the buffer.
+//! A minimal JSON writer that appends directly to a byte buffer. JSON-RPC documents and event data are written with it.
 
 use core::fmt::{Display, Write};
 
@@ -10,13 +10,14 @@ use super::fields::{HEADER, HEADER_BITS, SETTING, SETTING_BITS};
 use crate::codes::{Flags, Setting};
 use crate::text::Text;
 
-/// An object that is being written.
+/// Writes the fields of one JSON object.
 pub struct ObjectWriter<'b> {
     out: &'b mut BytesMut,
+    /// Whether no field has been written yet.
     empty: bool,
 }
 
-/// Writes an object with the members that `write` puts.
+/// Appends a JSON object whose fields are added by `write`.
 pub fn object(out: &mut BytesMut, write: impl FnOnce(&mut ObjectWriter<'_>)) {
     out.put_u8(b'{');
     let mut object = ObjectWriter { out, empty: true };
@@ -25,6 +26,7 @@ pub fn object(out: &mut BytesMut, write: impl FnOnce(&mut ObjectWriter<'_>)) {
 }
 
 impl ObjectWriter<'_> {
+    /// Writes the name of the next field and returns the buffer, to which the caller must append the value.
     fn name(&mut self, name: &str) -> &mut BytesMut {
         if !self.empty {
             self.out.put_u8(b',');
@@ -39,7 +41,7 @@ impl ObjectWriter<'_> {
         object(self.name(name), write);
     }
 
-    /// JSON as it is.
+    /// Writes a field whose value is raw JSON, without validating or escaping it.
     pub fn json(&mut self, name: &str, json: &str) {
         self.name(name).put_slice(json.as_bytes());
     }
@@ -49,11 +51,11 @@ impl ObjectWriter<'_> {
     }
 
     pub fn number(&mut self, name: &str, number: impl Display) {
-        // Writing into a buffer that grows cannot fail.
+        // Writing to a `BytesMut` cannot fail, because it grows as needed.
         let _ = write!(self.name(name), "{number}");
     }
 
-    /// A number as a string of decimal digits.
+    /// Writes a number as a decimal string.
     pub fn digits(&mut self, name: &str, number: i64) {
         let _ = write!(self.name(name), "\"{number}\"");
     }
@@ -68,14 +70,14 @@ impl ObjectWriter<'_> {
         out.put_u8(b'"');
     }
 
-    /// Nothing if the text is empty.
+    /// Writes a string field, unless `text` is empty.
     pub fn text_if_any(&mut self, name: &str, text: &Text) {
         if !text.is_empty() {
             self.text(name, text);
         }
     }
 
-    /// Nothing if the number is zero.
+    /// Writes a number field, unless `number` is 0.
     pub fn number_if_any(&mut self, name: &str, number: impl Into<i64>) {
         let number = number.into();
         if number != 0 {
@@ -83,6 +85,7 @@ impl ObjectWriter<'_> {
         }
     }
 
+    /// Writes an object that has the field `names[i]` set to `true` for each `masks[i]` that is set in `bits`.
     fn flags<const N: usize>(&mut self, name: &str, bits: u8, names: [&str; N], masks: [u8; N]) {
         self.object(name, |flags| {
             let set = names.iter().zip(masks).filter(|(_, mask)| bits & mask != 0);
@@ -90,19 +93,19 @@ impl ObjectWriter<'_> {
         });
     }
 
-    /// A `header` object.
+    /// Writes the `header` object.
     pub fn header(&mut self, flags: Flags) {
         self.flags("header", flags.0, HEADER, HEADER_BITS.map(|f| f.0));
     }
 
-    /// The same; nothing without flags.
+    /// Writes the `header` object, unless no flag is set.
     pub fn header_if_any(&mut self, flags: Flags) {
         if HEADER_BITS.iter().any(|bit| flags.0 & bit.0 != 0) {
             self.header(flags);
         }
     }
 
-    /// A `setting` object; nothing without a bit that has a name here.
+    /// Writes the `setting` object, unless none of `SETTING_BITS` is set.
     pub fn setting_if_any(&mut self, setting: Setting) {
         if SETTING_BITS.iter().any(|bit| setting.0 & bit.0 != 0) {
             self.flags("setting", setting.0, SETTING, SETTING_BITS.map(|s| s.0));
@@ -110,14 +113,17 @@ impl ObjectWriter<'_> {
     }
 }
 
-/// A string, with the escapes of the reference: what JSON demands, and what HTML or JavaScript would stumble over.
+/// Appends `text` as a JSON string, including the quotes.
 fn put_quoted(out: &mut BytesMut, text: &str) {
     out.put_u8(b'"');
     put_escaped(out, text);
     out.put_u8(b'"');
 }
 
-/// What stands between the quotes. That of two texts, one after the other, is that of both.
+/// Appends the escaped content of a JSON string, without quotes.
+///
+/// Like upstream WuKongIM, this also escapes characters that are unsafe in HTML or JavaScript. Each character is
+/// escaped independently, so a string can be written in several calls.
 pub fn put_escaped(out: &mut BytesMut, text: &str) {
     let mut from = 0;
     for (at, c) in text.char_indices() {

@@ -1,20 +1,23 @@
-//! A list of messages that cannot grow beyond its bound while it is decoded.
+//! A protobuf list whose length is limited during decoding, which bounds the memory that a peer frame can allocate.
 
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message as field, skip_field};
 use prost::{DecodeError, Message};
 
-/// What a [`List`] holds.
+/// A message type that can be stored in a [`List`].
 pub trait Element: Message + Default {
-    /// How much of a bound it takes.
+    /// Returns how many items this element counts as toward [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX), including
+    /// nested elements.
     fn weight(&self) -> usize {
         1
     }
 }
 
-/// At most `MAX` messages. On the wire it is a message whose field 1 is repeated: plain protobuf would let two received
-/// bytes make an element of any size, as often as they fit.
+/// A list of at most `MAX` messages. Decoding fails if there are more.
+///
+/// On the wire, this is a message whose field 1 is repeated. A plain repeated field has no such limit, so every two
+/// received bytes could allocate an element of arbitrary size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List<M, const MAX: usize>(pub Vec<M>);
 
@@ -48,7 +51,7 @@ impl<M: Element, const MAX: usize> Message for List<M, MAX> {
     }
 }
 
-#[expect(deprecated, reason = "meant for implementations of Message, which this is")]
+#[expect(deprecated, reason = "the constructor is intended for manual implementations of Message, such as List")]
 fn too_many() -> DecodeError {
-    DecodeError::new("a list is too long")
+    DecodeError::new("list has too many elements")
 }

@@ -1,10 +1,13 @@
-//! What nodes of a cluster say to each other: frames of a link (cluster-and-raft 4.20), written with prost by hand.
+//! The frames that cluster nodes exchange over a link (cluster-and-raft 4.20). The protobuf messages are defined
+//! directly with prost, without a `.proto` file.
 //!
-//! A frame is `u8 format | u8 class | u8 shard | body`. The three bytes in front tell a runtime where the frame goes without
-//! decoding it. The body is one protobuf message: [`Head`], any number of [`Item`]s, and up to two [`Pack`]s.
+//! A frame has the layout `u8 format | u8 class | u8 shard | body`. The three header bytes let the runtime route a
+//! frame without decoding it. The body is one protobuf message with the fields of [`FrameHead`], any number of
+//! [`Item`]s and up to two [`Pack`]s.
 //!
-//! Decoding is total: fields that are unknown here are skipped, lists and lengths are bounded, and byte fields are slices of the
-//! received frame. A *kind* that is unknown here decodes as `None`; who gives it a meaning refuses it (4.26).
+//! Decoding never panics. It skips unknown fields, limits the sizes of frames and lists, and returns byte fields as
+//! slices of the received frame. An unknown oneof variant decodes as `None`, which the caller must reject
+//! (cluster-and-raft 4.26).
 
 mod list;
 mod message;
@@ -25,199 +28,208 @@ use core::fmt;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, message as field};
 
-/// First byte of every frame that this version writes and reads.
+/// The first byte of every frame that this build writes or accepts.
 pub const FRAME_FORMAT: u8 = 1;
-/// Bytes before the body.
+/// The size in bytes of the header that precedes the body: format, class and shard.
 pub const FRAME_HEADER_BYTES: usize = 3;
-/// Largest frame that is read.
+/// The maximum size of a received frame in bytes (6 MiB).
 pub const FRAME_MAX: usize = 6 << 20;
-/// Most items of one frame, each item of a log counted too.
+/// The maximum number of items in a frame, including nested log items and anti-entropy checksums and rows.
 pub const FRAME_ITEMS_MAX: usize = 1 << 17;
-/// Most items of the log in one message: a fetch of 1 MiB of empty entries, and marks.
+/// The maximum number of log items in one message. This is enough for a 1 MiB fetch of empty entries, plus epoch
+/// markers.
 pub const LOG_ITEMS_MAX: usize = 1 << 16;
-/// Most rows of one pack; what is beyond goes as single items.
+/// The maximum number of rows in a [`Pack`]. Further heartbeats and fetches are sent as individual items.
 pub const PACK_ROWS_MAX: usize = 1 << 10;
-/// Most sums of one comparison of settled channels.
+/// The maximum number of bucket checksums in an anti-entropy response.
 pub const ANTI_ENTROPY_BUCKETS_MAX: usize = 1 << 10;
-/// Most channels of one answer in it.
+/// The maximum number of channels in one page of an anti-entropy response.
 pub const ANTI_ENTROPY_ROWS_MAX: usize = 1 << 10;
-/// Most replicas of one list.
+/// The maximum number of replicas in a [`Replicas`] list.
 pub const REPLICAS_MAX: usize = 255;
 
+// Protobuf tags of the body's other fields. They share the tag space with `FrameHead`.
 const ITEM: u32 = 14;
 const HEARTBEATS: u32 = 15;
 const FETCHES: u32 = 16;
 
-/// Where the frame comes from and goes to, and what flows back with it.
+/// The addressing and flow control fields of a frame, and the feedback for the receiver's [`Pack`] encoder.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct FrameHead {
-    /// Upper half of the cluster's id.
+    /// The upper 64 bits of the cluster ID.
     #[prost(fixed64, tag = "1")]
     pub cluster_high: u64,
-    /// Lower half of the cluster's id.
+    /// The lower 64 bits of the cluster ID.
     #[prost(fixed64, tag = "2")]
     pub cluster_low: u64,
-    /// Node of the sender.
+    /// The sender's node ID.
     #[prost(uint32, tag = "3")]
     pub from: u32,
-    /// Node of the receiver.
+    /// The receiver's node ID.
     #[prost(uint32, tag = "4")]
     pub to: u32,
-    /// Process of the sender.
+    /// The incarnation of the sender's process.
     #[prost(uint64, tag = "5")]
     pub from_incarnation: u64,
-    /// Process that the frame is meant for.
+    /// The incarnation of the process that the frame is addressed to.
     #[prost(uint64, tag = "6")]
     pub to_incarnation: u64,
-    /// Shard of the sender. The receiver's is in the three bytes in front.
+    /// The sender's shard. The receiver's shard is in the three-byte header.
     #[prost(uint32, tag = "7")]
     pub from_shard: u32,
-    /// Counts the sender's links to this peer; everything below begins anew with each.
+    /// The sender's session number, which increases with each new link to this peer. The counters below restart in each
+    /// session.
     #[prost(uint64, tag = "8")]
     pub session: u64,
-    /// The receiver's session that `received`, `*_have` and `*_missed` speak of; 0: none was seen yet.
+    /// The receiver's session that the `received_*`, `*_cached` and `*_missed` fields refer to, or 0 if the sender has
+    /// not received a frame yet.
     #[prost(uint64, tag = "9")]
     pub peer_session: u64,
-    /// Number of the frame within (session, pair of shards, class), from 1.
+    /// The sequence number of the frame, starting at 1 for each session, pair of shards and class.
     #[prost(uint64, tag = "10")]
     pub seq: u64,
-    /// Bytes that count against the window, sent in this session, pair of shards and class before this frame.
+    /// The number of flow-controlled bytes sent before this frame in the same session, pair of shards and class.
     #[prost(uint64, tag = "11")]
     pub offset: u64,
-    /// Bytes of the other side's class Control that have arrived here: what it may send again.
+    /// The total bytes of the control class that the sender has received. This returns flow control credit to the peer.
     #[prost(uint64, tag = "12")]
     pub received_control: u64,
-    /// The same for class Data.
+    /// The total bytes of the data class that the sender has received.
     #[prost(uint64, tag = "13")]
     pub received_data: u64,
-    /// The same for class Bulk.
+    /// The total bytes of the bulk class that the sender has received.
     #[prost(uint64, tag = "17")]
     pub received_bulk: u64,
-    /// Digest of the list of beats that was kept here; 0: nothing to say.
+    /// The digest of a heartbeat list that the sender has cached, or 0 if there is nothing to acknowledge.
     #[prost(fixed64, tag = "18")]
     pub heartbeats_cached: u64,
-    /// The same for fetches.
+    /// The digest of a fetch list that the sender has cached, or 0 if there is nothing to acknowledge.
     #[prost(fixed64, tag = "19")]
     pub fetches_cached: u64,
-    /// Digest of a list of beats that is not here: the full list is wanted. 0: nothing to say.
+    /// The digest of a heartbeat list that is missing from the sender's cache, or 0. The peer must send a full list.
     #[prost(fixed64, tag = "20")]
     pub heartbeats_missed: u64,
-    /// The same for fetches.
+    /// The digest of a fetch list that is missing from the sender's cache, or 0. The peer must send a full list.
     #[prost(fixed64, tag = "21")]
     pub fetches_missed: u64,
 }
 
-/// Beats, or fetches, of many slot groups: rows as they are, or how far all rows of a list that the receiver keeps have
-/// advanced since.
+/// The delta-compressed heartbeats or fetches of many slot groups. Each heartbeat or fetch is one [`Row`].
+///
+/// A pack contains plain rows, a list of rows for the receiver to cache, or a delta against a cached list. A delta
+/// gives the amount by which the counters of the list's rows have advanced.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Pack {
-    /// Digest of the list that this is relative to; 0: none.
+    /// The digest of the cached list that this delta refers to, or 0 if the pack is not a delta.
     #[prost(fixed64, tag = "1")]
     pub base: u64,
-    /// Added to each `seq` of the list.
+    /// The amount to add to the `seq` of each row in the cached list.
     #[prost(uint64, tag = "2")]
     pub seq_advance: u64,
-    /// Added to each `beat` of the list.
+    /// The amount to add to the `heartbeat_seq` of each row in the cached list.
     #[prost(uint64, tag = "3")]
     pub heartbeat_advance: u64,
-    /// One bit for each row of the list (of `rows`, if `keep`), lowest bit first: whether it is said now. Empty: all are.
+    /// A bitmap of the list's rows that this pack delivers, lowest bit first. Empty means all rows. The list is `rows`
+    /// if `cache` is set, and the cached list otherwise.
     #[prost(bytes = "bytes", tag = "4")]
     pub present: Bytes,
-    /// `rows` is a list to keep under its digest.
+    /// Whether the receiver must cache `rows` under their digest.
     #[prost(bool, tag = "5")]
     pub cache: bool,
-    /// What is not, or not rightly, in the list.
+    /// The explicit rows. In a delta, these are the rows that cannot be derived from the cached list.
     #[prost(message, required, tag = "6")]
     pub rows: List<Row, PACK_ROWS_MAX>,
 }
 
-/// What a slot group's beat or fetch says. A beat has no positions, no flags and no `beat`.
+/// The heartbeat or fetch of one slot group in a [`Pack`]. A heartbeat uses only `slot`, `epoch`, `hw` and `seq`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Row {
-    /// Number of the slot.
+    /// The slot whose group sent the message.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// Epoch of the envelope.
+    /// The sender's current epoch.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Committed index.
+    /// The high watermark, which is the sender's commit index.
     #[prost(uint64, tag = "3")]
     pub hw: u64,
-    /// Number of the beat, or of the fetch.
+    /// The sequence number of the heartbeat or fetch.
     #[prost(uint64, tag = "4")]
     pub seq: u64,
-    /// Fetch: newest beat that was heard.
+    /// The highest heartbeat sequence number that the follower has received.
     #[prost(uint64, tag = "5")]
     pub heartbeat_seq: u64,
-    /// Fetch: end of the log, its epoch.
+    /// The epoch at the end of the follower's log.
     #[prost(uint64, tag = "6")]
     pub pos_epoch: u64,
-    /// Fetch: end of the log, its index.
+    /// The index at the end of the follower's log.
     #[prost(uint64, tag = "7")]
     pub pos_index: u64,
-    /// Fetch: durable end, its epoch.
+    /// The epoch at the end of the durable part of the follower's log.
     #[prost(uint64, tag = "8")]
     pub durable_epoch: u64,
-    /// Fetch: durable end, its index.
+    /// The index at the end of the durable part of the follower's log.
     #[prost(uint64, tag = "9")]
     pub durable_index: u64,
-    /// Fetch: answer at once.
+    /// Whether the leader must respond even if it has no items.
     #[prost(bool, tag = "10")]
     pub respond_now: bool,
-    /// Fetch: the sender is damaged.
+    /// Whether the follower has lost acknowledged entries.
     #[prost(bool, tag = "11")]
     pub corrupt: bool,
 }
 
 impl Element for Row {}
 
-/// A decoded frame.
+/// A decoded frame from one node to another.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Frame {
-    /// Number of the link class.
+    /// The numeric value of the link class, which selects the stream.
     pub class: u8,
-    /// Shard of the receiver.
+    /// The receiver's shard.
     pub shard: u8,
-    /// Addresses and credit.
+    /// The addressing and flow control fields.
     pub head: FrameHead,
-    /// In the order in which they were sent. They come before the packs.
+    /// The items in the order in which they were sent. They logically precede the packs.
     pub items: Vec<Item>,
-    /// Beats of slot groups.
+    /// The heartbeats of slot groups, if any.
     pub heartbeats: Option<Pack>,
-    /// Fetches of slot groups.
+    /// The fetches of slot groups, if any.
     pub fetches: Option<Pack>,
 }
 
-/// Why bytes are not a frame that can be used.
+/// The reason why a frame from another node is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// Of a format, or with a kind of message, that is unknown here.
+    /// The frame has a format or a message kind that this build does not support.
     Version,
-    /// Not what any version would write.
+    /// The frame is invalid in every version.
     Malformed,
-    /// Beyond a bound.
+    /// The frame exceeds a limit, such as [`FRAME_MAX`] or [`FRAME_ITEMS_MAX`].
     TooLarge,
 }
 
 impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Version => "the frame holds something that this version does not know",
-            Self::Malformed => "the frame cannot be decoded",
-            Self::TooLarge => "the frame, or a list in it, is too long",
+            Self::Version => "unsupported frame format or message kind",
+            Self::Malformed => "malformed frame",
+            Self::TooLarge => "frame exceeds the size or item limit",
         })
     }
 }
 
 impl core::error::Error for FrameError {}
 
-/// The link class of a frame, without decoding it. None: no frame of this format.
+/// Returns the link class of a frame without decoding the body, or `None` if the header is incomplete or has another
+/// format.
 #[must_use]
 pub fn frame_class(frame: &[u8]) -> Option<u8> {
     header(frame).map(|(class, _)| class)
 }
 
-/// The shard that a frame goes to, without decoding it. None: no frame of this format.
+/// Returns the destination shard of a frame without decoding the body, or `None` if the header is incomplete or has
+/// another format.
 #[must_use]
 pub fn frame_shard(frame: &[u8]) -> Option<u8> {
     header(frame).map(|(_, shard)| shard)
@@ -230,29 +242,30 @@ fn header(frame: &[u8]) -> Option<(u8, u8)> {
     }
 }
 
-/// Begins a frame at the end of `out`. Items and packs may follow, in any number and order; each is complete by itself, so a
-/// frame may be cut after any of them.
+/// Appends the start of a frame to `out`.
+///
+/// Items and packs can then be appended in any order. The frame needs no trailer, so it is complete after each of them.
 pub fn start_frame(out: &mut BytesMut, class: u8, shard: u8, head: &FrameHead) {
     out.extend_from_slice(&[FRAME_FORMAT, class, shard]);
     head.encode_raw(out);
 }
 
-/// Adds an item to a frame that was begun.
+/// Appends an item to a frame that was started with [`start_frame`].
 pub fn put_item(out: &mut BytesMut, item: &Item) {
     field::encode(ITEM, item, out);
 }
 
-/// Adds beats to a frame that was begun; at most once.
+/// Appends the heartbeat pack to a frame that was started with [`start_frame`]. Call this at most once per frame.
 pub fn put_heartbeats(out: &mut BytesMut, pack: &Pack) {
     field::encode(HEARTBEATS, pack, out);
 }
 
-/// Adds fetches to a frame that was begun; at most once.
+/// Appends the fetch pack to a frame that was started with [`start_frame`]. Call this at most once per frame.
 pub fn put_fetches(out: &mut BytesMut, pack: &Pack) {
     field::encode(FETCHES, pack, out);
 }
 
-/// A whole frame.
+/// Encodes a complete frame into a new buffer.
 #[must_use]
 pub fn encode_frame(frame: &Frame) -> Bytes {
     let mut out = BytesMut::new();
@@ -263,10 +276,11 @@ pub fn encode_frame(frame: &Frame) -> Bytes {
     out.freeze()
 }
 
-/// Reads a frame. Byte fields are slices of it.
+/// Decodes a frame. The byte fields of the result share the memory of `frame`.
 ///
 /// # Errors
-/// See [`FrameError`].
+///
+/// Returns a [`FrameError`] if the frame is too large, has an unknown format, or is malformed.
 pub fn decode_frame(frame: &Bytes) -> Result<Frame, FrameError> {
     if frame.len() > FRAME_MAX {
         return Err(FrameError::TooLarge);

@@ -1,4 +1,5 @@
-//! JSON-RPC: the examples of the specification to the byte, what clients may send, and round trips.
+//! Tests of the JSON-RPC codec: the exact bytes of the spec's examples, the input that clients may send, and round
+//! trips.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -42,7 +43,7 @@ fn decode_one(text: &str) -> Result<Document, RequestError> {
 }
 
 fn decode_error(text: &str) -> (String, ErrorKind) {
-    let Err(refusal) = decode_one(text) else { panic!("{text} was taken") };
+    let Err(refusal) = decode_one(text) else { panic!("expected an error for {text}") };
     (refusal.id.to_string(), refusal.kind)
 }
 
@@ -63,7 +64,7 @@ fn id(name: &str) -> Text {
     Text::from(format!("\"{name}\""))
 }
 
-// What the specification shows (section 9.3)
+// Examples from the spec (wire-protocol 9.3)
 
 #[test]
 fn client_documents_match_spec_examples() {
@@ -194,7 +195,7 @@ fn server_documents_match_spec_examples() {
     }
 }
 
-// What clients may send (sections 9.1, 9.2 and 9.4)
+// Client documents (wire-protocol 9.1, 9.2 and 9.4)
 
 #[test]
 fn names_ignore_case_last_duplicate_wins_unknown_are_skipped() {
@@ -203,7 +204,7 @@ fn names_ignore_case_last_duplicate_wins_unknown_are_skipped() {
     let Frame::Send(send) =
         frame(r#"{"id":"1","method":"send","params":{"channelid":"g","CHANNELTYPE":2,"Header":{"REDDOT":true}}}"#)
     else {
-        panic!("no SEND")
+        panic!("expected a SEND")
     };
     assert_eq!((&*send.channel_id, send.channel_type, send.flags), ("g", 2, Flags::RED_DOT));
 }
@@ -234,7 +235,7 @@ fn connect_version_is_optional_and_clamped() {
         other => panic!("{other:?}"),
     };
     for none in ["", r#","version":0"#, r#","version":null"#] {
-        assert_eq!(version(none), 0, "none is named");
+        assert_eq!(version(none), 0, "an unspecified version must decode as 0");
     }
     for (input, read) in [(4, 4), (-3, 1), (255, 255), (256, 255), (i64::MAX, 255)] {
         assert_eq!(version(&format!(r#","version":{input}"#)), read);
@@ -246,7 +247,7 @@ fn setting_and_header_bits_are_parsed() {
     let text = r#"{"id":"1","method":"send","params":{"channelId":"u2","channelType":1,"expire":9,"topic":"t","streamNo":"s","msgKey":"m",
         "header":{"noPersist":true,"redDot":true,"syncOnce":true,"dup":true,"end":true},
         "setting":{"receipt":true,"signal":true,"stream":true,"topic":true,"noEncrypt":true}}}"#;
-    let Frame::Send(send) = frame(text) else { panic!("no SEND") };
+    let Frame::Send(send) = frame(text) else { panic!("expected a SEND") };
     assert_eq!((send.flags, send.setting, send.expire), (Flags(0x0F), Setting(0xAA), 9));
     assert_eq!((&*send.topic, &*send.stream_no, &*send.msg_key, send.client_seq), ("t", "s", "", 0));
     let none = r#"{"id":"1","method":"send","params":{"header":{"redDot":false},"setting":{},"payload":null}}"#;
@@ -260,7 +261,7 @@ fn payload_accepts_base64_and_json() {
         (r#""PCY+""#, "<&>"),
         (r#""PCY\u002b""#, "<&>"),
         (r#""PC\r\nY+""#, "<&>"),
-        // JSON text, which some clients send as it is.
+        // Some clients send JSON in a string without encoding it as base64.
         (r#""{\"type\":1, \"content\":\"<&>\"}""#, r#"{"type":1, "content":"<&>"}"#),
         (r#""[1]""#, "[1]"),
         (r#""""#, ""),
@@ -353,13 +354,13 @@ fn snake_case_is_accepted_and_camel_case_wins() {
     let params = r#"{"client_msg_no":"n","channel_id":"g","channel_type":2,"payload":"e30=","stream_no":"s",
         "header":{"red_dot":true,"no_persist":true,"SYNC_ONCE":true}}"#;
     let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{params}}}"#)) else {
-        panic!("no SEND")
+        panic!("expected a SEND")
     };
     assert_eq!((&*send.client_msg_no, &*send.channel_id, send.channel_type), ("n", "g", 2));
     assert_eq!((&*send.stream_no, send.flags), ("s", Flags(0x07)));
     let login = r#"{"uid":"u","device_id":"d","device_flag":1,"client_timestamp":7}"#;
     let Frame::Connect(connect) = frame(&format!(r#"{{"id":"1","method":"connect","params":{login}}}"#)) else {
-        panic!("no CONNECT")
+        panic!("expected a CONNECT")
     };
     assert_eq!((&*connect.device_id, connect.device_flag, connect.client_timestamp), ("d", 1, 7));
     let ack = frame(r#"{"method":"recvack","params":{"message_id":"5","message_seq":6}}"#);
@@ -373,19 +374,20 @@ fn snake_case_is_accepted_and_camel_case_wins() {
         (r#""channel__id":"x","_channelid":"x","channel_i_d":"x""#, ""),
     ] {
         let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{{{input}}}}}"#)) else {
-            panic!("no SEND")
+            panic!("expected a SEND")
         };
         assert_eq!(send.channel_id, read, "{input}");
     }
 }
 
-// What servers say
+// Server documents
 
+/// Encodes and parses a RECV. Returns the JSON value of its `payload` field and the decoded payload.
 fn round_trip_payload(payload: &[u8], payloads: PayloadFormat) -> (serde_json::Value, Bytes) {
     let recv = Recv { payload: Bytes::copy_from_slice(payload), ..Recv::default() };
     let text = written(|out| jsonrpc::put_recv(&recv, payloads, out));
     let value: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|e| panic!("{e}: {text}"));
-    assert_eq!(value["params"]["header"], serde_json::json!({}), "it is always there");
+    assert_eq!(value["params"]["header"], serde_json::json!({}), "the header must always be present");
     match jsonrpc::parse_reply(&Bytes::from(text)) {
         Ok(Reply { body: ReplyBody::Recv(recv), .. }) => (value["params"]["payload"].clone(), recv.payload),
         other => panic!("{other:?}"),
@@ -403,7 +405,7 @@ fn object_payload_is_sent_as_json_object() {
         assert_eq!(read, object.trim());
         assert!(round_trip_payload(object.as_bytes(), PayloadFormat::Base64).0.is_string());
     }
-    // Neither is what a strict reader would refuse with all that stands around it.
+    // A payload is sent as base64 if it is not an object, or if a strict parser would reject the resulting document.
     let too_deep = deep(DEPTH_MAX - 1);
     for other in [
         &b""[..],
@@ -455,7 +457,7 @@ fn upstream_replies_are_parsed() {
     assert_eq!(parse(recv), Ok(ReplyBody::Recv(Recv { message_id: 1, ..Recv::default() })));
 }
 
-// Documents in messages and in streams
+// Framing of WebSocket messages and byte streams
 
 fn ping(name: &str) -> String {
     format!(r#"{{"method":"ping","id":"{name}"}}"#)
@@ -474,14 +476,14 @@ fn documents_do_not_span_messages() {
         [ping_document("a"), ping_document("b"), ping_document("c")]
     );
     assert_eq!(decode_messages(&[" ", &a, "\n", &b]), [ping_document("a"), ping_document("b")]);
-    // The document that cannot be read takes the rest of its message with it, and nothing of the next.
+    // A syntax error drops the rest of its message, but does not affect the next message.
     assert_eq!(
         decode_messages(&[&format!("{a}xyz{b}"), &c]),
         [ping_document("a"), refused(ErrorKind::Syntax), ping_document("c")]
     );
     assert_eq!(decode_messages(&[&format!("{{a}}{b}"), &c]), [refused(ErrorKind::Syntax), ping_document("c")]);
     assert_eq!(decode_messages(&[&a[..9], &b]), [refused(ErrorKind::Truncated), ping_document("b")]);
-    // One that can be read, and makes no sense, takes itself.
+    // A well-formed but invalid document does not affect the rest of its message.
     assert_eq!(decode_messages(&[&format!("{{}}{b}")]), [refused(ErrorKind::InvalidEnvelope), ping_document("b")]);
 }
 

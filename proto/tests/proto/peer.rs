@@ -1,4 +1,4 @@
-//! Frames between nodes: written and read back, bounded, and never copied.
+//! Tests of the frames between nodes: round trips, size limits and zero-copy decoding.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::collection::vec;
@@ -145,27 +145,28 @@ fn entry_bodies_share_frame_memory() {
     let message = Some(GroupMessage::Items(Items { items: List(vec![entry]), ..Items::default() }));
     let item = Item { kind: Some(ItemKind::Group(GroupItem { message, ..GroupItem::default() })) };
     let bytes = encode_frame(&Frame { items: vec![item], ..Frame::default() });
-    let decoded = decode_frame(&bytes).expect("ours");
+    let decoded = decode_frame(&bytes).expect("an encoded frame must decode");
     let Some(ItemKind::Group(GroupItem { message: Some(GroupMessage::Items(items)), .. })) = &decoded.items[0].kind
     else {
         panic!("{decoded:?}")
     };
     let Some(LogItemKind::Data(entry)) = &items.items.0[0].kind else { panic!("{items:?}") };
-    assert!(bytes.as_ptr_range().contains(&entry.body.as_ptr()), "not copied");
+    assert!(bytes.as_ptr_range().contains(&entry.body.as_ptr()), "the entry body must share the frame's memory");
     assert_eq!(entry.body, vec![5; 1000]);
 }
 
 #[test]
 fn unknown_fields_are_skipped_and_unknown_kind_is_none() {
     let mut bytes = BytesMut::from(&encode_frame(&Frame::default())[..]);
-    // Field 100, a varint; then an item whose kind has number 99.
+    // Append a varint with the unknown tag 100, then an item whose kind has the unknown tag 99.
     bytes.put_slice(&[0xA0, 0x06, 0x05]);
     bytes.put_slice(&[14 << 3 | 2, 3, 0x9A, 0x06, 0]);
-    let decoded = decode_frame(&bytes.freeze()).expect("well formed");
+    let decoded = decode_frame(&bytes.freeze()).expect("unknown fields must be skipped");
     assert_eq!(decoded, Frame { items: vec![Item { kind: None }], ..Frame::default() });
 }
 
-/// Bytes of a frame whose field `tag` holds `count` empty messages, below the given field numbers.
+/// Builds a frame with `count` empty messages in a repeated field. `path` lists the tags from the outermost message to
+/// that field.
 fn nested(path: &[u8], count: usize) -> Bytes {
     let mut inner = [path[path.len() - 1] << 3 | 2, 0].repeat(count);
     for tag in path.iter().rev().skip(1) {
@@ -186,9 +187,9 @@ fn nested(path: &[u8], count: usize) -> Bytes {
 fn lists_and_frames_are_bounded() {
     assert!(decode_frame(&nested(&[15, 6, 1], PACK_ROWS_MAX)).is_ok());
     assert_eq!(decode_frame(&nested(&[15, 6, 1], PACK_ROWS_MAX + 1)), Err(FrameError::Malformed));
-    // item 14, group 1, items 5, list 2, element 1
+    // The tags are: item (14), `ItemKind::Group` (1), `GroupMessage::Items` (5), `Items::items` (2), list element (1).
     assert!(decode_frame(&nested(&[14, 1, 5, 2, 1], LOG_ITEMS_MAX)).is_ok());
     assert_eq!(decode_frame(&nested(&[14, 1, 5, 2, 1], LOG_ITEMS_MAX + 1)), Err(FrameError::Malformed));
-    assert_eq!(decode_frame(&nested(&[14], 200_000)), Err(FrameError::TooLarge), "items of a frame");
+    assert_eq!(decode_frame(&nested(&[14], 200_000)), Err(FrameError::TooLarge), "too many items in one frame");
     assert_eq!(decode_frame(&vec![FRAME_FORMAT; FRAME_MAX + 1].into()), Err(FrameError::TooLarge));
 }

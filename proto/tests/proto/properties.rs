@@ -1,4 +1,4 @@
-//! Properties of the codec over generated frames, splits and garbage.
+//! Property tests of the binary codec, with generated frames, arbitrary chunk boundaries and random bytes.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -25,7 +25,7 @@ fn flags() -> impl Strategy<Value = Flags> {
     (0..16_u8).prop_map(Flags)
 }
 
-/// Values both within and beyond what four bytes hold.
+/// Generates message seqs both within and beyond the range of `u32`.
 fn seq() -> impl Strategy<Value = u64> {
     prop_oneof![any::<u32>().prop_map(u64::from), any::<u64>()]
 }
@@ -182,9 +182,10 @@ fn any_frame() -> impl Strategy<Value = Frame> {
     ]
 }
 
-/// The frame with what `version` does not carry set to its default, and what `version` cannot carry made to fit.
+/// Returns `frame` as it should be after a round trip in `version`. Fields that the version lacks are reset, and values
+/// that it cannot encode are adjusted.
 ///
-/// Written against the table of wire-protocol 3, not against the codec.
+/// This follows the table in wire-protocol 3 and is independent of the codec.
 fn normalize_for_version(frame: Frame, version: u8) -> Frame {
     let streams = matches!(version, 2..=4);
     let fit = |seq: u64| {
@@ -231,7 +232,7 @@ fn normalize_for_version(frame: Frame, version: u8) -> Frame {
     }
 }
 
-/// The frame without what makes it impossible to write at `version`, but with all that is merely not carried.
+/// Adjusts the values that would fail to encode in `version`. Fields that the encoder merely omits are kept.
 fn make_encodable(frame: Frame, version: u8) -> Frame {
     let fit = |seq: u64| {
         if version >= 6 { seq } else { seq & u64::from(u32::MAX) }
@@ -250,10 +251,11 @@ fn make_encodable(frame: Frame, version: u8) -> Frame {
 
 fn encoded(frame: &Frame, version: u8) -> Bytes {
     let mut out = BytesMut::new();
-    encode(frame, version, &mut out).expect("the frame fits");
+    encode(frame, version, &mut out).expect("the frame must be encodable");
     out.freeze()
 }
 
+/// Encodes `frame` with the `encode_*` function for its type.
 fn encoded_directly(frame: &Frame, version: u8) -> Bytes {
     let mut out = BytesMut::new();
     let result = match frame {
@@ -269,11 +271,11 @@ fn encoded_directly(frame: &Frame, version: u8) -> Bytes {
         Frame::SubAck(body) => encode_sub_ack(body, &mut out),
         Frame::Event(body) => encode_event(body, &mut out),
     };
-    result.expect("the frame fits");
+    result.expect("the frame must be encodable");
     out.freeze()
 }
 
-/// Cuts `bytes` at the given places, in any order and number.
+/// Splits `bytes` at the given positions, which may be unsorted or repeated.
 fn pieces(bytes: &Bytes, cuts: &[prop::sample::Index]) -> Vec<Bytes> {
     let mut ends: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
     ends.extend([0, bytes.len()]);
@@ -287,7 +289,7 @@ fn decoded(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation>) {
     for piece in pieces {
         let before = decoder.buffered();
         decoder.feed(piece.clone());
-        assert!(before <= FRAME_BODY_MAX + 5, "no whole frame stays behind");
+        assert!(before <= FRAME_BODY_MAX + 5, "the decoder must not buffer a complete frame");
         loop {
             match decoder.next() {
                 Ok(Some(frame)) => frames.push(frame),
@@ -304,7 +306,7 @@ fn decoded(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation>) {
     (frames, None)
 }
 
-/// Bytes that look enough like frames to get past the header.
+/// Generates random bytes, or random bodies with well-formed length prefixes so that they reach the body parser.
 fn garbage() -> impl Strategy<Value = Bytes> {
     let framed = (0..16_u8, 0..16_u8, vec(prop_oneof![Just(0_u8), 0..4_u8, any::<u8>()], 0..100)).prop_map(
         |(kind, flags, body)| {
@@ -362,7 +364,7 @@ proptest! {
         prop_assert_eq!(&whole.0[..frames.len()], &frames[..]);
         prop_assert_eq!(&decoded(&pieces(&bytes, &cuts), version), &whole);
 
-        // Read more slowly than fed.
+        // The result is the same if chunks are fed faster than frames are read.
         let mut decoder = Decoder::new(version);
         let mut slow_frames = Vec::new();
         for piece in pieces(&bytes, &cuts) {
@@ -385,7 +387,7 @@ proptest! {
     ) {
         let whole = decoded(std::slice::from_ref(&bytes), version);
         prop_assert_eq!(&decoded(&pieces(&bytes, &cuts), version), &whole);
-        // Whatever was accepted can be written again and means the same.
+        // Every accepted frame must survive a round trip.
         for frame in whole.0 {
             let written = encoded(&frame, version);
             prop_assert_eq!(decode_one(&written, version), Ok(Some((frame, written.len()))));

@@ -1,4 +1,4 @@
-//! Every entry of the published wire vectors against the codec (wire-protocol 14).
+//! Checks the codec against every test vector in `wire-vectors.json` (wire-protocol 14).
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -13,10 +13,11 @@ use wukong_proto::{
 
 #[test]
 fn codec_matches_all_wire_vectors() {
-    let file: Value = serde_json::from_str(include_str!("../vectors/wire-vectors.json")).expect("the vectors are JSON");
+    let file: Value =
+        serde_json::from_str(include_str!("../vectors/wire-vectors.json")).expect("the vector file must be valid JSON");
     let frames: BTreeMap<&str, (&Value, Frame)> =
         list(&file, "frames").iter().map(|entry| (text(entry, "name"), (entry, listed_frame(entry)))).collect();
-    assert_eq!(frames.len(), list(&file, "frames").len(), "names are unique");
+    assert_eq!(frames.len(), list(&file, "frames").len(), "vector names must be unique");
 
     let mut summary = Summary::default();
     summary.section(&file, "frames", |entry| check_frame(entry, &frames[text(entry, "name")].1));
@@ -27,11 +28,11 @@ fn codec_matches_all_wire_vectors() {
     summary.finish();
 }
 
-/// What went wrong with one entry.
+/// The result of checking one vector, with a description of the mismatch on failure.
 type Outcome = Result<(), String>;
 
 fn equal<T: PartialEq + std::fmt::Debug>(label: &str, actual: &T, expected: &T) -> Outcome {
-    if actual == expected { Ok(()) } else { Err(format!("{label}: got {actual:?}, wanted {expected:?}")) }
+    if actual == expected { Ok(()) } else { Err(format!("{label}: got {actual:?}, expected {expected:?}")) }
 }
 
 #[derive(Default)]
@@ -61,16 +62,16 @@ impl Summary {
         }
         report(&format!("wire vectors: {}/{} passed", self.passed, self.total));
         assert!(self.failures.is_empty(), "{} vectors failed", self.failures.len());
-        assert!(self.total >= 183, "the list has shrunk to {}", self.total);
+        assert!(self.total >= 183, "expected at least 183 vectors, found {}", self.total);
     }
 }
 
-/// Past the capture of the test harness, so that the counts are always seen.
+/// Writes directly to stderr. This bypasses the test harness's output capture, so the counts are always visible.
 fn report(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-// Entries
+// Checks for each section of the file
 
 fn check_frame(entry: &Value, listed: &Frame) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
@@ -85,8 +86,8 @@ fn check_frame(entry: &Value, listed: &Frame) -> Outcome {
     check_splits(&bytes, version, std::slice::from_ref(listed), None)
 }
 
-/// One server appends ClientMsgNo to SENDACK below version 6 too. It is not produced (wire-protocol 4.4), and
-/// when received it is surplus: ignored, as the clients of those versions do.
+/// Checks a SENDACK from upstream v3, which appends ClientMsgNo even below version 6. The encoder never does that
+/// (wire-protocol 4.4), and the decoder ignores the extra field, like the clients of those versions.
 fn check_surplus_msg_no(bytes: &Bytes, version: u8, listed: &Frame) -> Outcome {
     let Frame::SendAck(ack) = listed else {
         return Err("not a SENDACK".into());
@@ -98,7 +99,7 @@ fn check_surplus_msg_no(bytes: &Bytes, version: u8, listed: &Frame) -> Outcome {
     encode(listed, version, &mut out).map_err(|error| error.to_string())?;
     let surplus = 2 + ack.client_msg_no.len();
     equal("body", &out.freeze().slice(2..), &bytes.slice(2..bytes.len() - surplus))?;
-    // With the wide sequence number of version 6 the same field is read.
+    // Version 6, which has the 64-bit seq, does encode and decode the field.
     let mut out = BytesMut::new();
     encode(listed, 6, &mut out).map_err(|error| error.to_string())?;
     equal("version 6", &decode_one(&out.clone().freeze(), 6), &Ok(Some((listed.clone(), out.len()))))
@@ -106,7 +107,7 @@ fn check_surplus_msg_no(bytes: &Bytes, version: u8, listed: &Frame) -> Outcome {
 
 fn check_stream(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outcome {
     let bytes = hex(text(entry, "hex"));
-    let names = list(entry, "frames").iter().map(|name| name.as_str().expect("a name"));
+    let names = list(entry, "frames").iter().map(|name| name.as_str().expect("a frame name must be a string"));
     let listed: Vec<Frame> = names.map(|name| frames[name].1.clone()).collect();
     let mut out = BytesMut::new();
     for frame in &listed {
@@ -116,7 +117,7 @@ fn check_stream(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
     check_splits(&bytes, version(entry), &listed, None)
 }
 
-/// Bytes that are never produced. What the decoder makes of them is stated here.
+/// Checks a vector that the encoder never produces. The expected decoding is hard-coded for each vector.
 fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
     match text(entry, "name") {
@@ -135,8 +136,9 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             check_splits(&bytes, version, &[expected], None)
         }
         "recv-v2-legacy-stream" => {
-            // No server receives RECV. The legacy bit alone announces no fields, so the rest shifts, but stays total;
-            // what the server sends instead has neither the bit nor the fields.
+            // The legacy bit does not indicate stream fields in a RECV, so the decoder misreads the later fields but
+            // does not fail. This is harmless, because a server never receives RECV. The RECV that the server sends has
+            // neither the bit nor the fields.
             let Ok(Some((Frame::Recv(shifted), consumed))) = decode_one(&bytes, version) else {
                 return Err("not a RECV".into());
             };
@@ -151,21 +153,22 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             equal("sent", &decode_one(&out.clone().freeze(), version), &Ok(Some((Frame::Recv(sent), out.len()))))
         }
         "send-v5-stream-bit-miscounted" => {
-            // The announced length takes two bytes from what follows.
+            // The declared length is two bytes too large, so the frame consumes two bytes of the following input.
             equal("decoded", &decode_one(&bytes, version), &Ok(None))?;
             let (correct, Frame::Send(send)) = &frames["send-v5-stream-bit"] else {
-                return Err("the correct form is no SEND".into());
+                return Err("the vector send-v5-stream-bit is not a SEND".into());
             };
             equal("body", &bytes.slice(2..), &hex(text(correct, "hex")).slice(2..))?;
             let swallowed = Bytes::from([&bytes[..], &[0x70, 0x70, 0x70]].concat());
             let expected = Send { payload: Bytes::from([&send.payload[..], &[0x70, 0x70]].concat()), ..send.clone() };
             check_splits(&swallowed, version, &[Frame::Send(expected), Frame::Ping], None)
         }
-        other => Err(format!("nothing is known about {other}")),
+        other => Err(format!("unknown legacy vector {other}")),
     }
 }
 
-/// The codec's verdict must be that of a strict parser (`layout_check`); what the server then does is tested elsewhere.
+/// Checks that the codec agrees with the result of a strict parser (`layout_check`). The server's reaction is tested
+/// elsewhere.
 fn check_malformed(entry: &Value) -> Outcome {
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
     let decoded = decode_one(&bytes, version);
@@ -199,7 +202,7 @@ fn check_malformed(entry: &Value) -> Outcome {
 
 fn check_jsonrpc(entry: &Value) -> Outcome {
     let document = text(entry, "text");
-    // Batches are not supported, so `[` opens neither protocol.
+    // Batches are not supported, so a leading `[` matches neither protocol.
     let is_batch = document.starts_with('[');
     let expected = |skip| {
         if is_batch { Detection::Violation } else { Detection::Detected(Protocol::JsonRpc, skip) }
@@ -210,7 +213,7 @@ fn check_jsonrpc(entry: &Value) -> Outcome {
     if text(entry, "direction") == "s2c" { check_reply(entry) } else { check_request(entry) }
 }
 
-/// What a server says is read, and written again to the byte.
+/// Checks that parsing and re-encoding a server document reproduces its exact bytes.
 fn check_reply(entry: &Value) -> Outcome {
     let document = text(entry, "text");
     let reply = jsonrpc::parse_reply(&Bytes::from(document.to_owned())).map_err(|fault| fault.to_string())?;
@@ -219,7 +222,7 @@ fn check_reply(entry: &Value) -> Outcome {
     equal("written", &&*out, &document.as_bytes())
 }
 
-/// What a client says has the specified meaning.
+/// Checks that a client document decodes to the expected frames or errors.
 fn check_request(entry: &Value) -> Outcome {
     let mut decoder = jsonrpc::Decoder::new(true);
     decoder.feed(Bytes::from(text(entry, "text").to_owned()));
@@ -239,7 +242,7 @@ fn check_request(entry: &Value) -> Outcome {
     let frame = |kind: &str| vec![format!("{kind} {id}")];
     let error = || vec!["error".to_owned()];
     let expected_meanings = match (name, entry["expected"].as_str().unwrap_or_default()) {
-        // Its channel type is 258.
+        // The vector's channel type is 258, which does not fit in a `u8`.
         ("rpc-in-send-settings", _) => error(),
         ("rpc-in-two", _) => vec!["PING \"1\"".into(), "PING \"2\"".into()],
         ("rpc-in-garbage-after", _) => vec!["PING \"1\"".into(), "error".into()],
@@ -255,7 +258,7 @@ fn check_request(entry: &Value) -> Outcome {
         (_, expected) if expected.starts_with("SEND") => frame("SEND"),
         (_, "CONNECT" | "RECVACK") => frame(text(entry, "expected")),
         (_, expected) if expected.starts_with("ignore") => vec!["ignore".into()],
-        // What the Easy SDK was heard to say.
+        // Documents captured from the Easy SDK have no `expected` value. Each must decode to exactly one frame.
         (_, "") => {
             return equal("frames", &meanings.iter().filter(|m| !m.starts_with("error") && *m != "ignore").count(), &1);
         }
@@ -264,20 +267,21 @@ fn check_request(entry: &Value) -> Outcome {
     equal("meaning", &meanings, &expected_meanings)
 }
 
-/// The same frames, then the same violation, in one piece, byte by byte, and in two pieces cut anywhere.
+/// Checks that `bytes` decodes to `frames` and then `violation` when fed whole, byte by byte, and split in two at every
+/// position.
 fn check_splits(bytes: &Bytes, version: u8, frames: &[Frame], violation: Option<Violation>) -> Outcome {
     let expected = (frames.to_vec(), violation);
-    equal("whole", &decode_pieces(std::slice::from_ref(bytes), version), &expected)?;
+    equal("whole", &decode_chunks(std::slice::from_ref(bytes), version), &expected)?;
     let single: Vec<Bytes> = (0..bytes.len()).map(|at| bytes.slice(at..=at)).collect();
-    equal("byte by byte", &decode_pieces(&single, version), &expected)?;
+    equal("byte by byte", &decode_chunks(&single, version), &expected)?;
     for at in 1..bytes.len() {
         let halves = [bytes.slice(..at), bytes.slice(at..)];
-        equal(&format!("split at {at}"), &decode_pieces(&halves, version), &expected)?;
+        equal(&format!("split at {at}"), &decode_chunks(&halves, version), &expected)?;
     }
     Ok(())
 }
 
-fn decode_pieces(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation>) {
+fn decode_chunks(pieces: &[Bytes], version: u8) -> (Vec<Frame>, Option<Violation>) {
     let mut decoder = Decoder::new(version);
     let mut all = Vec::new();
     for piece in pieces {
@@ -302,7 +306,7 @@ fn drain(decoder: &mut Decoder) -> (Vec<Frame>, Option<Violation>) {
     }
 }
 
-// The listed fields as a frame
+// Conversion of a vector's `fields` into a frame
 
 fn listed_frame(entry: &Value) -> Frame {
     let mut fields = Fields(entry["fields"].as_object().expect("fields").clone());
@@ -408,13 +412,13 @@ fn listed_frame(entry: &Value) -> Frame {
             timestamp: fields.number("timestamp"),
             data: fields.bytes("dataHex"),
         }),
-        other => panic!("{other} is no frame"),
+        other => panic!("unknown frame type {other}"),
     };
-    assert!(fields.0.is_empty(), "{}: nothing is known about {:?}", text(entry, "name"), fields.0);
+    assert!(fields.0.is_empty(), "{}: unknown fields {:?}", text(entry, "name"), fields.0);
     frame
 }
 
-/// The fields of an entry; what is taken is removed, so that none is overlooked.
+/// The fields of a vector. Each accessor removes the field that it reads, so any unchecked fields remain at the end.
 struct Fields(Map<String, Value>);
 
 impl Fields {
@@ -442,7 +446,7 @@ impl Fields {
         self.0.remove(name).map_or(Bytes::new(), |value| hex(value.as_str().expect(name)))
     }
 
-    /// A number or a decimal string; 0 if absent.
+    /// Removes and parses a number or a decimal string. Returns 0 if the field is absent.
     fn number<T: TryFrom<i128>>(&mut self, name: &str) -> T {
         let wide: i128 = match self.0.remove(name) {
             None => 0,
@@ -453,18 +457,18 @@ impl Fields {
     }
 }
 
-// The file
+// Accessors for the vector file
 
 fn list<'a>(value: &'a Value, name: &str) -> &'a [Value] {
-    value[name].as_array().unwrap_or_else(|| panic!("{name} is a list"))
+    value[name].as_array().unwrap_or_else(|| panic!("{name} must be an array"))
 }
 
 fn text<'a>(entry: &'a Value, name: &str) -> &'a str {
-    entry[name].as_str().unwrap_or_else(|| panic!("{name} is a text: {entry}"))
+    entry[name].as_str().unwrap_or_else(|| panic!("{name} must be a string: {entry}"))
 }
 
 fn version(entry: &Value) -> u8 {
-    entry["version"].as_u64().and_then(|version| version.try_into().ok()).expect("a version")
+    entry["version"].as_u64().and_then(|version| version.try_into().ok()).expect("version must be a u8")
 }
 
 fn hex(digits: &str) -> Bytes {

@@ -1,5 +1,7 @@
-//! The first start on a restored directory. Only now is it known which nodes and stores there are. All of them have the same rows and
-//! change them in the same way, so they begin as replicas that agree.
+//! Adapts a restored data directory to its node when the server first starts on it.
+//!
+//! A backup contains no node or store ids, and the new ids are only known at the first start. All nodes restore the
+//! same rows and update them deterministically, so their replicas start out identical.
 
 use crate::Result;
 use crate::restore::{SstIngester, is_slot_restored};
@@ -15,14 +17,26 @@ use wukong_api::store::rows::{Assignment, Replica, RowFormat};
 use wukong_storage::{BulkDb, DataDir, RESTORED_FILE, file};
 use wukong_util::limits::SLOTS;
 
-/// The backup that a directory holds, until it has served.
+/// Returns the identity (name and hash) of the backup that was restored into `dir`.
+///
+/// Returns `None` if `dir` is not a restored directory, or if a server has already adopted it.
+///
+/// # Errors
+/// Fails if the `RESTORED` file is unreadable or corrupt.
 pub fn restored_from(dir: &Path) -> Result<Option<String>> {
     Ok(file::read_checksummed(&dir.join(RESTORED_FILE))?.map(|backup| backup.trim().to_owned()))
 }
 
-/// Makes a restored directory this node's, and leaves any other alone. If it is interrupted, the next start does it again.
+/// Assigns a restored directory to this node. Does nothing if the directory was not just restored.
+///
+/// Deletes the slots that this node does not host, and writes the new voters into every channel assignment. If the
+/// process is interrupted, the next start repeats the adoption. `cluster_identity` is `None` for a standalone node.
 ///
 /// `adopt_plugins` updates the plugin records in the directory. Its second argument is true for a standalone node.
+///
+/// # Errors
+/// Fails if a slot that this node hosts is missing or corrupt, if the directory cannot be written, or if
+/// `adopt_plugins` fails.
 pub fn adopt(
     dir: &DataDir,
     cluster_identity: Option<&ClusterIdentity>,
@@ -41,7 +55,7 @@ pub fn adopt(
             reassign_channels(&db, slot, &placement.voters(slot, identity.store))?;
         } else {
             return Err(format!(
-                "{} lacks slot {slot} of backup {backup}. Empty it and restore again.",
+                "{} is missing slot {slot} of backup {backup}. Empty the directory and restore again.",
                 path.display()
             ));
         }
@@ -50,12 +64,13 @@ pub fn adopt(
     adopt_plugins(path, cluster_identity.is_none())?;
     let removed = std::fs::remove_file(path.join(RESTORED_FILE)).and_then(|()| file::sync_dir(path));
     removed.map_err(|e| format!("cannot write to {}: {e}.", path.display()))?;
-    tracing::info!("this node begins with backup {backup}");
+    tracing::info!(%backup, "starting from restored backup");
     Ok(())
 }
 
+/// Sets the voters of every channel in `slot` to `voters`.
 fn reassign_channels(db: &BulkDb, slot: SlotId, voters: &[Replica]) -> Result<()> {
-    // No process has this incarnation, so each channel elects a leader when it is needed, as after a restart.
+    // No process has incarnation 0, so each channel elects a leader on first use, as it does after a restart.
     let leader = voters.first().map(|first| (*first, Incarnation(0)));
     let (mut ingester, mut result) = (SstIngester::new(db, slot), Ok(()));
     let (from, to) = (keys::singleton(slot, table::ASSIGNMENT), keys::table_end(slot, table::ASSIGNMENT));

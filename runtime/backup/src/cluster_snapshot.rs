@@ -1,5 +1,8 @@
-//! The moment of a backup. No node writes from when it opens its view until all have opened theirs. So the views together are what a
-//! power cut at that moment would have left, which is a state that the core knows how to go on from.
+//! Takes a consistent snapshot across all reachable nodes at the start of a backup.
+//!
+//! Each node pauses writes from the time it opens its RocksDB snapshot until all nodes have opened theirs. Together,
+//! the snapshots equal the state after a simultaneous power loss on all nodes, and the core can recover from that
+//! state.
 
 use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
 use crate::{Result, now_ms, random_name};
@@ -14,43 +17,52 @@ use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
 use wukong_util::limits::SLOTS;
 
-/// The command applies entries of the slots' logs, and has to do it as the server would.
+/// The version of this binary. The backup command and the server must have the same version, because the command
+/// applies slot log entries and must get the same results as the server.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The answer of `POST /backup/begin`.
+/// The response to `POST /backup/begin`.
 #[derive(Serialize, Deserialize)]
 pub struct SnapshotInfo {
+    /// The random name that identifies the snapshot in later requests.
     pub snapshot: String,
+    /// The server's version.
     pub version: String,
-    /// The id of the cluster; a single server has one too.
+    /// The cluster id in hex. A standalone node also has one.
     pub cluster: String,
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
-    /// The node that was asked.
+    /// The node that received the request.
     pub node_id: NodeId,
-    /// All that have the view.
+    /// All nodes that opened the snapshot.
     pub nodes: Vec<NodeId>,
-    /// For each slot, those of them that have a replica. They are a majority of its voters.
+    /// The members of `nodes` that have a replica of each slot, indexed by slot id. Each list is a majority of the
+    /// slot's voters.
     pub replicas: Vec<Vec<NodeId>>,
-    /// The text of the file `PLUGINS`.
+    /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
     pub plugins: Option<String>,
 }
 
-/// Opens a view at all nodes that answer.
+/// Opens a snapshot on all reachable nodes. `cluster` is `None` for a standalone node.
+///
+/// # Errors
+/// Fails if the `PLUGINS` file is unreadable, if a majority of some slot's voters is not reachable, or if the nodes do
+/// not all open their snapshots within the write pause of one second.
 pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cluster>>) -> Result<SnapshotInfo> {
     let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
     let node_id = dir.identity().node;
     let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE)).map_err(|e| e.to_string())?;
-    // This changes nothing, and shows who answers before anybody has to wait for them.
+    // Closing a snapshot that does not exist has no effect. It finds the reachable nodes before any node pauses writes.
     let peers = end_snapshot(snapshots, cluster, &snapshot).await;
     let nodes = [&[node_id], &peers[..]].concat();
     let replicas = available_replicas(&cluster.map_or_else(|| vec![node_id], |cluster| cluster.nodes()), &nodes)?;
     for request in [SnapshotRequest::Open(snapshot.clone()), SnapshotRequest::ResumeWrites(snapshot.clone())] {
         if let Err(reason) = broadcast(snapshots, cluster, &peers, request).await {
             end_snapshot(snapshots, cluster, &snapshot).await;
-            return Err(format!("the nodes were too slow to open their views at one moment ({reason})"));
+            return Err(format!("the nodes did not all open their snapshots in time ({reason})"));
         }
     }
-    tracing::info!("a backup begins");
+    tracing::info!("backup started");
     let cluster = dir.identity().cluster.to_string();
     Ok(SnapshotInfo {
         snapshot,
@@ -64,7 +76,9 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     })
 }
 
-/// Closes a view, and gives the other nodes that have answered. The rest close it when it is idle.
+/// Closes a snapshot on all reachable nodes and returns the peers that responded.
+///
+/// An unreachable node closes its snapshot after an idle timeout.
 pub async fn end_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cluster>>, snapshot: &str) -> Vec<NodeId> {
     let close = SnapshotRequest::Close(snapshot.to_owned());
     let _never_fails = snapshots.handle(close.clone()).await;
@@ -73,6 +87,7 @@ pub async fn end_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Clus
     responses.into_iter().filter_map(|(node, response)| response.ok().map(|_| node)).collect()
 }
 
+/// Executes `request` on this node and on all `peers` concurrently. Fails if any node fails.
 async fn broadcast(
     snapshots: &BackupSnapshots,
     cluster: Option<&Arc<Cluster>>,
@@ -88,6 +103,7 @@ async fn broadcast(
     tasks.join_all().await.into_iter().collect()
 }
 
+/// Returns the reachable voters of each slot. Fails unless they are a majority for every slot.
 fn available_replicas(members: &[NodeId], reachable: &[NodeId]) -> Result<Vec<Vec<NodeId>>> {
     let store = StoreId::default();
     let replicas = members.iter().map(|&node| Replica { node, store }).collect();
@@ -99,7 +115,10 @@ fn available_replicas(members: &[NodeId], reachable: &[NodeId]) -> Result<Vec<Ve
             return Ok(available);
         }
         let missing = Vec::from_iter(missing.iter().map(|node| node.0));
-        Err(format!("no majority: the nodes {missing:?} do not answer, and may have what the others lack. Start them"))
+        Err(format!(
+            "no majority: nodes {missing:?} are unreachable and may have data that the other nodes do not have. \
+             Start these nodes"
+        ))
     };
     (0..SLOTS).map(slot_replicas).collect()
 }

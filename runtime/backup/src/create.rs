@@ -1,4 +1,7 @@
-//! `wukongim backup`: the rows of each slot, freed of all that names a node or a store.
+//! Implements `wukongim backup`: copies the rows of each slot from a running server into a repository.
+//!
+//! Node ids, store ids and node-local channel numbers are removed, so a backup can be restored into a cluster of any
+//! size.
 
 use crate::packs::Packer;
 use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
@@ -13,9 +16,18 @@ use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::rows::{Assignment, ChannelHead, Counter, EpochMarkerRow, RowFormat};
 use wukong_api::tables::registry::Table;
 
-const _: () = assert!(table::ASSIGNMENT < table::DELETIONS, "a channel is known when its deletions are read");
+const _: () = assert!(
+    table::ASSIGNMENT < table::DELETIONS,
+    "`build_catalog` must scan a channel's assignment before its deletions"
+);
 
-/// Takes a backup, and says how many bytes it wrote. `full`: nothing that the repository holds is relied on.
+/// Creates a backup, and returns its manifest and the number of object bytes written.
+///
+/// If `full` is true, no object that is already in the repository is reused. Lowers the priority of the calling thread.
+///
+/// # Errors
+/// Fails if the server is unreachable or has a different version, if a row is corrupt, if the repository cannot be
+/// written, or if another backup or prune starts in the same repository.
 pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: bool) -> Result<(Manifest, u64)> {
     lower_thread_priority();
     let source = Source::open(server)?;
@@ -40,6 +52,8 @@ pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: b
     writer.finish(&manifest, &catalogs).map(|bytes_written| (manifest, bytes_written))
 }
 
+/// Returns the highest timestamp up to which any node in the snapshot has reserved message ids, in milliseconds since
+/// the Unix epoch.
 fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
     let mut end = 0;
     for &node in &source.info.nodes {
@@ -51,6 +65,7 @@ fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
     Ok(end)
 }
 
+/// Writes the rows and messages of `slot` to the repository and returns the catalog that lists them.
 fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -> Result<Catalog> {
     let (replica, mut candidates) =
         (SlotReplica::select_best(source, slot)?, ChannelReplica::select_best(source, slot)?);
@@ -62,7 +77,7 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
         let table_id = known_table.ok_or_else(|| row.corruption_error())?.byte;
         if table_id == Some(table::ASSIGNMENT) {
             let assignment: Assignment = row.decode()?;
-            // A log that no assignment names is deleted, and only waits to be removed.
+            // Candidates without an assignment are skipped: these logs belong to deleted channels and await removal.
             channels.extend(candidates.remove_entry(&assignment.generation).filter(|_| !assignment.deleted));
             let (voters, voters_out, learners) = Default::default();
             row.value = Assignment { leader: None, voters, voters_out, learners, ..assignment }.to_bytes();
@@ -84,21 +99,29 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -
     })
 }
 
-/// Indexes of search are built anew after a restore, and the node of such a debt may not exist then.
+/// Returns whether `row` is a hook task or feed cursor of the search index.
+///
+/// These rows are not backed up. The index is rebuilt after a restore, and the node that such a row refers to may not
+/// exist then.
 fn is_for_search(row: &Row) -> bool {
     let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
     (Receiver::SEARCH..Receiver::FIRST_PLUGIN).contains(&Receiver(u16::from_be_bytes([high, low])))
 }
 
-/// Cuts rows into objects. Keys say where one ends, so a row that comes or goes changes its own object and no later one.
+/// Splits a stream of rows into objects (content-defined chunking).
+///
+/// Boundaries are chosen by key hash, so inserting or deleting a row changes only the object that contains it.
 struct TableChunker<'a> {
     writer: &'a BackupWriter<'a>,
+    /// The encoded rows of the current object.
     rows: Vec<u8>,
+    /// The objects written so far.
     objects: Vec<Object>,
 }
 
 impl TableChunker<'_> {
-    /// All rows of channels but their messages, with the generation as their number.
+    /// Adds each channel's head, dirty flag, epoch markers and sender rows. The channel's generation replaces its
+    /// node-local channel number.
     fn add_channels(&mut self, source: &Source<'_>, slot: SlotId, channels: &ChannelReplicas) -> Result<()> {
         let mut reader = source.read(
             channels.values().flat_map(|channel| [channel.epoch_markers_range(slot), channel.senders_range(slot)]),

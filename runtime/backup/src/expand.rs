@@ -1,5 +1,7 @@
-//! From what a backup has of a slot to all rows of a replica: the indexes of messages are derived, and the slot's log begins empty
-//! where the old one ended, as after a snapshot.
+//! Expands the backup of one slot into all the rows of a replica. Used by both restore and verify.
+//!
+//! The message indexes are rebuilt from the messages. The slot's Raft log starts empty at the position where the old
+//! log ended, as it does after installing a Raft snapshot.
 
 use crate::Result;
 use crate::packs::MessageRun;
@@ -12,14 +14,16 @@ use wukong_api::store::{Family, Record};
 use wukong_api::tables::registry::Table;
 use wukong_storage::BulkDb;
 
-/// Takes rows, in no order. Two messages may share a key of `index`, imported ones for instance. Then the greater value counts, which is
-/// that of the later message.
+/// A callback that receives rows (column family, key, value) in no particular order.
+///
+/// Two messages may produce the same key in the `index` column family, for example imported messages. The greater value
+/// then wins, because it belongs to the later message.
 pub type RowSink<'a> = &'a mut dyn FnMut(Family, &[u8], &[u8]) -> Result<()>;
 
-/// The table of `raft` whose one row comes last.
+/// The table in the `raft` column family whose single row is written last. The row marks a slot as completely restored.
 pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 
-/// Reads and checks every object and row of a slot.
+/// Reads and validates every object and row of `slot`, and passes the stored and derived rows to `sink`.
 pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
     for object in &catalog.tables {
@@ -48,7 +52,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
     }
     if message_count != catalog.messages {
         return Err(format!(
-            "the backup has {message_count} messages of slot {slot}, and should have {}",
+            "the backup contains {message_count} messages of slot {slot}, but its catalog lists {}",
             catalog.messages
         ));
     }
@@ -57,13 +61,13 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
         (Family::Meta, table::APPLIED, AppliedIndex { index: base.index }.to_bytes()),
         (Family::Raft, table::HARD_STATE, HardState { epoch: base.epoch, ..HardState::default() }.to_bytes()),
         (Family::Raft, table::COMMIT_HINT, CommitHint { hw: base.index, base }.to_bytes()),
-        // Above all generations, which are the channels' numbers now.
+        // Generations now serve as channel numbers, so the next channel number must be above all of them.
         (Family::Raft, COMPLETION_TABLE, Counter { value: base.index.saturating_add(1) }.to_bytes()),
     ];
     slot_rows.into_iter().try_for_each(|(family, table, value)| sink(family, &keys::singleton(slot, table), &value))
 }
 
-/// What `core/src/channel/rows.rs` writes beside a message.
+/// Emits the index rows of a message. Must match the rows that `core/src/channel/rows.rs` writes.
 fn emit_index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: RowSink<'_>) -> Result<()> {
     if record.is_tombstone() {
         return Ok(());
@@ -77,7 +81,7 @@ fn emit_index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: R
     keys::audience_keys(slot, channel_no, record).try_for_each(|key| sink(Family::Index, &key, &[]))
 }
 
-/// Whether the database has a row that counts in the place of this one (see [`Sink`]).
+/// Returns whether `db` already has a greater value for this index key, which takes precedence (see [`RowSink`]).
 pub fn is_superseded(db: &BulkDb, family: Family, key: &[u8], value: &[u8]) -> Result<bool> {
     Ok(family == Family::Index && db.get(family, key)?.is_some_and(|stored| *stored > *value))
 }

@@ -1,11 +1,12 @@
-//! Takes, verifies and restores backups (docs/operations/backup.md).
+//! Creates, verifies and restores backups (docs/operations/backup.md).
 //!
-//! A server only opens a snapshot of its database and serves key ranges from it (`views`). Writes pause until all nodes
-//! have opened their snapshots (`cut`). The commands do the remaining work in their own process, except for `adopt`,
-//! which runs when a server first starts on a restored directory. Data flows through the modules in this order:
+//! A server only opens a snapshot of its database and serves key ranges from it (`snapshots`). Writes pause until all
+//! nodes have opened their snapshots (`cluster_snapshot`). The commands do the remaining work in their own process,
+//! except for `adopt`, which runs when a server first starts on a restored directory. Data flows through the modules in
+//! this order:
 //!
 //! ```text
-//! backup    source ─► replicas (picks the most up-to-date replica) ─► take, packs ─► repository ─► directory or S3
+//! backup    source ─► replicas (picks the most up-to-date replica) ─► create, packs ─► repository ─► directory or S3
 //! restore   repository ─► expand (rebuilds the indexes) ─► restore ─► adopt
 //! verify    repository ─► expand ─► verify
 //! ```
@@ -34,7 +35,7 @@ pub use snapshots::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 pub use source::ServerClient;
 pub use verify::{check_safe_to_prune, verify};
 
-/// An error is for the operator: its cause, and what to do.
+/// A result whose error is a message for the operator that gives the cause and the remedy.
 type Result<T> = std::result::Result<T, String>;
 
 fn now_ms() -> u64 {
@@ -42,12 +43,13 @@ fn now_ms() -> u64 {
 }
 
 fn random_name() -> Result<String> {
-    let number = getrandom::u64().map_err(|e| format!("the operating system gives no random numbers: {e}"))?;
+    let number =
+        getrandom::u64().map_err(|e| format!("failed to get random numbers from the operating system: {e}"))?;
     Ok(format!("{number:016x}"))
 }
 
-/// Lets messages go before this thread and those that it starts.
+/// Lowers the CPU priority of this thread and of the threads that it spawns, so that message traffic runs first.
 fn lower_thread_priority() {
-    // It is only about speed: a kernel that refuses changes nothing else.
+    // The priority only affects performance, so a failure is ignored.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), limits::NICE);
 }

@@ -1,56 +1,58 @@
-//! Sizes, counts and times of backups.
+//! Size limits, counts and timeouts for backup and restore.
 
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
-/// A node holds its writes back at most so long while the others open their views.
+/// Maximum time that a node pauses writes while the other nodes open their snapshots.
 pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Views of one node. One more closes that which was not read for longest, since its command may have been killed.
+/// Maximum number of open snapshots per node. Opening another one closes the least recently used snapshot, whose backup
+/// command may have been killed.
 pub const SNAPSHOTS_MAX: usize = 4;
-/// A view that is not read for so long is closed.
+/// Time without reads after which a snapshot is closed.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Reads that wait for one view.
+/// Maximum number of queued read requests per snapshot.
 pub const QUEUED_READS_MAX: usize = 4 * WORKERS;
-/// Ranges of one read.
+/// Maximum number of key ranges in one read request.
 pub const RANGES_MAX: usize = 1_024;
-/// A read ends with the row that takes it beyond this.
+/// Target size of a read response. The response ends with the row that reaches this size.
 pub const PAGE_BYTES: usize = MIB;
-/// Of whoever reads for a backup: a tenth of a processor that is shared with a busy reactor.
+/// Nice value of backup threads. Gives them about a tenth of a CPU that is shared with a busy reactor.
 pub const NICE: i32 = 10;
 
-/// Slots that a command works on at once.
+/// Number of slots that a command processes in parallel.
 pub const WORKERS: usize = 4;
-/// Entries of a slot's log whose rows are asked for together.
+/// Number of slot log entries whose input rows are fetched together during replay.
 pub const REPLAY_BATCH_ENTRIES: usize = 256;
-/// How often a server or a bucket is asked.
+/// Maximum number of attempts for a request to the server or to S3.
 pub const ATTEMPTS_MAX: u32 = 5;
-/// Before the second try; it doubles.
+/// Delay before the first retry. Doubles with each further retry.
 pub const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-/// For one request to a bucket.
+/// Timeout for one S3 request.
 pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// For a connection to it.
+/// Timeout for connecting to S3.
 pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Names in one answer of a bucket.
+/// Maximum number of keys in one S3 list response.
 pub const S3_LIST_PAGE_KEYS: usize = 200;
-/// How long a signature holds.
+/// Validity period of a presigned S3 URL.
 pub const S3_SIGNATURE_TTL: Duration = Duration::from_secs(900);
-/// Between two lines of progress where there is no terminal.
+/// Interval between progress lines when stderr is not a terminal.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// An object ends with the row that takes it beyond this.
+/// Target uncompressed size of an object. The object ends with the row that reaches this size.
 pub const OBJECT_BYTES: usize = 4 * MIB;
-/// A longer range is in no pack, so its digest is not worked out.
+/// Maximum number of bytes hashed for the digest of one range. A longer range cannot match a pack.
 pub const DIGEST_BYTES_MAX: usize = 2 * OBJECT_BYTES;
-/// Nothing longer is read from a repository.
+/// Maximum size of a file that is read from a repository.
 pub const FILE_BYTES_MAX: usize = 64 * MIB;
-/// Names in one folder of a repository.
+/// Maximum number of files in one repository directory.
 pub const DIR_ENTRIES_MAX: usize = 1 << 24;
-/// Rows of tables in one object, on average.
+/// Average number of table rows per object.
 pub const OBJECT_ROWS_AVG: u32 = 2_048;
-/// A pack is small below this.
+/// Compressed size below which a pack counts as small.
 pub const SMALL_PACK_BYTES: u64 = MIB as u64;
-/// A slot with more small packs has them written anew as one, or each backup would add files for ever.
+/// Maximum number of small packs that are reused per slot. Above it, they are rewritten together. Otherwise the number
+/// of files would grow with every backup.
 pub const SMALL_PACKS_MAX: usize = 8;
-/// Rows of one family that a worker sorts in memory.
+/// Maximum size of the rows that a restore worker sorts in memory, per column family.
 pub const SORT_BUFFER_BYTES: usize = 64 * MIB;

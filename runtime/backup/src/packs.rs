@@ -1,5 +1,7 @@
-//! The messages of a slot, in packs. A pack of the backup before is used again only if the server still has every message of it,
-//! unchanged. So no backup refers to what was erased before it began, and pruning never has to rewrite a file.
+//! Groups the messages of a slot into packs, the repository objects that hold messages.
+//!
+//! A pack from the previous backup is reused only if the server still has all of its messages unchanged. As a result, a
+//! backup never references data that was erased before it started, and pruning never has to rewrite a file.
 
 use crate::replicas::ChannelReplicas;
 use crate::repository::{BackupWriter, Pack};
@@ -16,23 +18,26 @@ use wukong_api::store::{Family, Record, keys};
 /// Consecutive messages of one channel in a pack.
 #[derive(Serialize, Deserialize)]
 pub struct MessageRun {
+    /// The generation that identifies the channel within its slot.
     pub generation: u64,
     pub seqs: RangeInclusive<u64>,
+    /// SHA-256 of the message rows (see `rows::digest_value`).
     digest: [u8; 32],
 }
 
-/// Seqs of a generation that no pack holds yet.
+/// A channel generation and a range of its seqs that is not in any pack yet.
 type Gap = (u64, RangeInclusive<u64>);
 
-/// What the backup before has of a channel.
+/// The messages of one channel that the previous backup contains.
 #[derive(Default)]
 struct PreviousCoverage {
-    /// First and last seq of each run that is used again.
+    /// The first and last seq of each reused run.
     reused: Vec<(u64, u64)>,
+    /// The highest seq in the previous backup, whether or not its pack is reused. 0 if there is none.
     last_seq: u64,
 }
 
-/// See the module.
+/// Builds the packs of one slot.
 pub struct Packer<'a> {
     pub source: &'a Source<'a>,
     pub writer: &'a BackupWriter<'a>,
@@ -41,7 +46,7 @@ pub struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    /// Packs that hold each message once, with as many of the `earlier` ones as are still true.
+    /// Returns packs that contain each message exactly once, reusing those of `previous_packs` that are still valid.
     pub fn build_packs(&self, mut previous_packs: Vec<Pack>) -> Result<Vec<Pack>> {
         let is_small = |pack: &Pack| pack.messages.bytes < limits::SMALL_PACK_BYTES;
         if previous_packs.iter().filter(|pack| is_small(pack)).count() > limits::SMALL_PACKS_MAX {
@@ -64,6 +69,8 @@ impl Packer<'_> {
         Ok(packs)
     }
 
+    /// Returns whether the server still has all messages in `runs` unchanged. Compares digests, so no messages are
+    /// transferred.
     fn are_unchanged(&self, runs: &[MessageRun]) -> Result<bool> {
         let range = |run: &MessageRun| {
             let channel = self.channels.get(&run.generation)?;
@@ -79,7 +86,11 @@ impl Packer<'_> {
         Ok(true)
     }
 
-    /// Of old messages, and of new ones. They get packs apart, or retention, which takes the oldest, would spoil all packs each time.
+    /// Returns the ranges that reused packs do not cover, as `[old, new]`. New ranges follow the channel's last seq in
+    /// the previous backup.
+    ///
+    /// Old and new messages go into separate packs. Otherwise retention, which deletes the oldest messages, would
+    /// invalidate all packs before each backup.
     fn find_gaps(&self, mut coverage: BTreeMap<u64, PreviousCoverage>) -> [Vec<Gap>; 2] {
         let (mut old, mut new) = (Vec::new(), Vec::new());
         for (&generation, channel) in self.channels {
@@ -96,6 +107,7 @@ impl Packer<'_> {
         [old, new].map(|gaps| gaps.into_iter().filter(|(_, seqs)| !seqs.is_empty()).collect())
     }
 
+    /// Reads the messages in `gaps` from the server and appends them to `packs` as new packs.
     fn pack_gaps(&self, gaps: &[Gap], packs: &mut Vec<Pack>) -> Result<()> {
         let range =
             |(generation, seqs): &Gap| self.channels[generation].log_range(self.slot, seqs.clone(), ReadMode::Rows);
@@ -131,6 +143,7 @@ impl Packer<'_> {
                     runs.clear();
                 }
             }
+            // Consume the end-of-range marker.
             reader.last_row()?;
         }
         Ok(())
@@ -139,7 +152,8 @@ impl Packer<'_> {
     fn corruption_error(&self, generation: u64, seq: u64) -> String {
         let channel = &self.channels[&generation];
         format!(
-            "message {seq} of channel {} (type {}) is missing or damaged at node {}. Stop that node and run `wukongim check-data`",
+            "message {seq} of channel {} (type {}) is missing or corrupt on node {}. Stop that node and run \
+             `wukongim check-data`",
             channel.key.id, channel.key.kind, channel.node
         )
     }

@@ -1,5 +1,6 @@
-//! Whose rows count. Among a majority of a group's replicas the one with the greatest end holds all that was committed, as in an
-//! election. That is decided for the slot and for each of its channels apart.
+//! Selects the replica to back up, separately for each slot and for each channel.
+//!
+//! As in a Raft election, the replica with the most up-to-date log among a majority has all committed entries.
 
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
@@ -18,26 +19,32 @@ fn replica_nodes<'a>(source: &'a Source<'_>, slot: SlotId) -> impl Iterator<Item
     source.info.replicas.get(usize::from(slot.0)).into_iter().flatten().copied()
 }
 
+/// Decodes the last row of the next range, or returns the default value if the range is empty.
 fn read_single_row<T: RowFormat + Default>(reader: &mut RangeReader<'_>) -> Result<T> {
     reader.last_row()?.map_or_else(|| Ok(T::default()), |row| row.decode())
 }
 
-/// A replica of a slot.
+/// The Raft log state of one replica of a slot.
 pub struct SlotReplica {
     id: SlotId,
     node: NodeId,
+    /// The epoch and index of the last log entry.
     pub end: Position,
+    /// The index of the entry before the first one that is still in the log.
     base: u64,
+    /// The index of the last entry that was applied to the stored tables.
     applied: u64,
 }
 
 impl SlotReplica {
+    /// Returns the most up-to-date replica of slot `id`. On a tie, prefers the node that serves the backup.
     pub fn select_best(source: &Source<'_>, id: SlotId) -> Result<Self> {
         let replicas =
             replica_nodes(source, id).map(|node| Self::load(source, id, node)).collect::<Result<Vec<_>>>()?;
         let best = replicas.into_iter().max_by_key(|slot| (slot.end, slot.applied, slot.node == source.info.node_id));
-        best.filter(|slot| slot.applied >= slot.base)
-            .ok_or_else(|| format!("slot {id} was just being copied between nodes. Run the command again"))
+        best.filter(|slot| slot.applied >= slot.base).ok_or_else(|| {
+            format!("slot {id} was being copied between nodes when the backup started. Run the command again")
+        })
     }
 
     fn load(source: &Source<'_>, id: SlotId, node: NodeId) -> Result<Self> {
@@ -53,7 +60,7 @@ impl SlotReplica {
         Ok(Self { id, node, end, base: base.index, applied })
     }
 
-    /// Visits the rows of its tables in order, as they are when its whole log is applied.
+    /// Visits the slot's table rows in key order, in the state after applying the entire log.
     pub fn scan_tables(&self, source: &Source<'_>, mut visit: impl FnMut(Row) -> Result<()>) -> Result<()> {
         let mut replayed = self.replay(source)?.into_iter().peekable();
         let mut visit = |(key, value): (Bytes, Option<Bytes>)| {
@@ -70,11 +77,15 @@ impl SlotReplica {
         replayed.try_for_each(visit)
     }
 
-    /// Tables reach the disk lazily, so a change that was acknowledged may be in the log alone. Gives the rows that such entries touch.
+    /// Applies the unapplied log entries in memory and returns the rows that they read or write. `None` is a row that
+    /// does not exist.
+    ///
+    /// Tables are written lazily, so an acknowledged change may exist only in the log.
     fn replay(&self, source: &Source<'_>) -> Result<BTreeMap<Bytes, Option<Bytes>>> {
         let Self { id, node, .. } = *self;
-        let corruption_error =
-            |index| format!("entry {index} of slot {id} at node {node} is damaged. Run `wukongim check-data` there");
+        let corruption_error = |index| {
+            format!("entry {index} of slot {id} is corrupt on node {node}. Run `wukongim check-data` on that node")
+        };
         let (from, to) = (keys::slot_entry(id, self.applied + 1), keys::table_end(id, table::ENTRY));
         let mut entries = source.read([(node, KeyRange::new(Family::Raft, &from, &to))]);
         let mut rows = BTreeMap::new();
@@ -106,24 +117,28 @@ impl SlotReplica {
     }
 }
 
-/// A replica of a channel.
+/// The log state of one replica of a channel.
 pub struct ChannelReplica {
     pub key: ChannelKey,
     pub node: NodeId,
     pub head: ChannelHead,
+    /// Whether the channel's dirty flag is set, which means that `head` may be behind the log.
     pub dirty: bool,
-    /// The last seq, which in a dirty log may lie above the head's.
+    /// The seq of the last message. It can be above the end recorded in `head` if the channel is dirty.
     pub last_seq: u64,
-    /// Deleted seqs that the backup leaves out, ascending.
+    /// Ranges of deleted seqs that the backup omits, in ascending order.
     pub holes: Vec<RangeInclusive<u64>>,
 }
 
-/// By generation. That is the index of an entry of their slot, so it is the same at all nodes, and no two channels share it.
+/// The channels of a slot, keyed by generation.
+///
+/// A generation is the index of an entry in the slot's log, so it is the same on all nodes and unique within the slot.
 pub type ChannelReplicas = BTreeMap<u64, ChannelReplica>;
 
 impl ChannelReplica {
+    /// Returns the most up-to-date replica of each channel in `slot`.
     pub fn select_best(source: &Source<'_>, slot: SlotId) -> Result<ChannelReplicas> {
-        // A head is written with each mark, so its epoch is exact.
+        // The head is written together with each epoch marker, so its epoch is current even if the channel is dirty.
         let rank = |c: &Self| (c.head.end.epoch, c.last_seq, c.head.distributed, c.node == source.info.node_id);
         let mut best = ChannelReplicas::new();
         for node in replica_nodes(source, slot) {
@@ -158,36 +173,40 @@ impl ChannelReplica {
         Ok(channels)
     }
 
-    /// Whether or not their rows are still there. Only what is handed on may be missing in a log.
+    /// Excludes deleted messages from the backup, whether or not their rows have been pruned yet.
+    ///
+    /// Only messages up to `distributed` are excluded, because a log must not have holes above that seq.
     pub fn exclude_deleted(&mut self, deleted: &Deletions) {
         let excluded = deleted.seqs.difference(&SeqSet::default(), self.head.distributed.min(self.last_seq));
         self.holes = excluded.runs().iter().map(|run| run.start..=run.end - 1).collect();
     }
 
-    /// How many of its messages the backup holds.
+    /// Returns the number of this channel's messages that the backup contains.
     pub fn message_count(&self) -> u64 {
         self.holes.iter().fold(self.last_seq, |count, hole| count.saturating_sub(hole.end() + 1 - hole.start()))
     }
 
-    /// Whether it holds all of these.
+    /// Returns whether the backup contains every message in `seqs`.
     pub fn contains(&self, seqs: &RangeInclusive<u64>) -> bool {
         let next = self.holes.get(self.holes.partition_point(|hole| hole.end() < seqs.start()));
         *seqs.end() <= self.last_seq && next.is_none_or(|hole| hole.start() > seqs.end())
     }
 
-    /// Where the last seqs of its senders are read. They outlast the messages, so they cannot be derived.
+    /// Returns the node and key range of the rows that hold each sender's last seq.
+    ///
+    /// These rows outlive the messages, so a restore cannot rebuild them.
     pub fn senders_range(&self, slot: SlotId) -> (NodeId, KeyRange) {
         let (from, to) = keys::index_range(slot, table::SENDER, self.head.channel_no);
         (self.node, KeyRange::new(Family::Index, &from, &to))
     }
 
-    /// Where these messages are read.
+    /// Returns the node and key range of the messages in `seqs`.
     pub fn log_range(&self, slot: SlotId, seqs: RangeInclusive<u64>, mode: ReadMode) -> (NodeId, KeyRange) {
         let key = |seq| keys::log(slot, self.head.channel_no, seq);
         (self.node, KeyRange::new(Family::Log, &key(*seqs.start()), &key(seqs.end().saturating_add(1))).with_mode(mode))
     }
 
-    /// Where its marks are read.
+    /// Returns the node and key range of the channel's epoch markers.
     pub fn epoch_markers_range(&self, slot: SlotId) -> (NodeId, KeyRange) {
         let key = |epoch| keys::epoch_marker(slot, self.head.channel_no, Epoch(epoch));
         (self.node, KeyRange::new(Family::EpochMarkers, &key(0), &key(u64::MAX)))

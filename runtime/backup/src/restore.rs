@@ -1,4 +1,6 @@
-//! `wukongim restore`: a data directory that holds a backup and belongs to no node yet.
+//! Implements `wukongim restore`: writes a backup into a new data directory.
+//!
+//! The directory has no node identity until a server starts on it (see `adopt`).
 
 use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
 use crate::repository::{Manifest, Repository};
@@ -14,9 +16,13 @@ use wukong_api::store::rows::{Counter, RowFormat};
 use wukong_storage::{BulkDb, PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE, file};
 use wukong_util::limits::{SHARDS_MAX, SLOTS};
 
-/// Restores into an empty directory, or goes on where it was interrupted. Says how many slots were there already.
+/// Restores a backup into an empty directory, or resumes an interrupted restore of the same backup. Returns the number
+/// of slots that were already restored.
+///
+/// # Errors
+/// Fails if `dir` is locked or contains other data, if the backup is corrupt or incomplete, or if I/O fails.
 pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path) -> Result<usize> {
-    // Also before the lock, which would leave its file among those of somebody else.
+    // Check before locking too, so that no `LOCK` file is left in an unrelated directory.
     check_target(manifest, dir)?;
     let _lock = BulkDb::lock(dir)?;
     check_target(manifest, dir)?;
@@ -44,18 +50,21 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path) -> Resu
     Ok(skipped.into_iter().sum())
 }
 
+/// Fails unless `dir` is empty or contains an interrupted restore of the same backup.
 fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
     let is_harmless = |name: &str| ["LOCK", "lost+found"].contains(&name) || name.starts_with(RESTORING_FILE);
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     match file::read_checksummed(&dir.join(RESTORING_FILE))? {
         Some(in_progress) if in_progress.trim() == manifest.identity() => Ok(()),
         Some(in_progress) => Err(format!(
-            "{} holds a part of backup {}. Name that one with --backup, or empty the directory",
+            "{} contains an incomplete restore of backup {}. Select that backup with --backup, or empty the directory",
             dir.display(),
             in_progress.trim()
         )),
         None if files.all(|file| is_harmless(&file.file_name().to_string_lossy())) => Ok(()),
-        None => Err(format!("{} is not empty, and a restore overwrites nothing. Name a new directory", dir.display())),
+        None => {
+            Err(format!("{} is not empty, and restore never overwrites data. Specify a new directory", dir.display()))
+        }
     }
 }
 
@@ -68,16 +77,19 @@ fn last_key(db: &BulkDb, family: Family, slot: SlotId, table: u8) -> Result<Opti
     Ok(last)
 }
 
-/// Whether all rows of a slot were written.
+/// Returns whether all rows of `slot` have been restored.
 pub fn is_slot_restored(db: &BulkDb, slot: SlotId) -> Result<bool> {
     Ok(last_key(db, Family::Raft, slot, COMPLETION_TABLE)?.is_some())
 }
 
-/// New message ids lie above those of the backup whatever the clock says, and above those given since if it is right.
+/// Writes the message id reservations so that ids are not reused after the restore.
+///
+/// New ids are always above all ids in the backup. If the system clock is correct, they are also above the ids that the
+/// old server assigned after the backup.
 fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
-    // Steady time that is ahead of the clock goes on at half its speed.
+    // The old server's `SteadyClock` advances at half speed while it is ahead of the system clock.
     let mut value = manifest.reserved_ms.saturating_add(now_ms().saturating_sub(manifest.taken_ms) / 2);
-    // A node that was away did not say what it had reserved.
+    // A node that was down during the backup did not report its reservation, so also check the stored ids.
     for slot in (0..SLOTS).map(SlotId) {
         let newest = last_key(db, Family::Index, slot, table::MESSAGE_ID)?.and_then(|key| keys::parse_message_id(&key));
         value = value.max((newest.unwrap_or(0).max(0) as u64 >> 22) + ID_EPOCH_MS + ID_BLOCK_MS);
@@ -89,19 +101,21 @@ fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
     ingester.finish()
 }
 
-/// Rows one behind the other; and where each begins, where its value does, and where it ends.
+/// The unsorted rows of one column family.
 #[derive(Default)]
 struct RowBuffer {
+    /// The concatenated keys and values.
     bytes: Vec<u8>,
+    /// The offsets of each row in `bytes`: key start, value start and value end.
     rows: Vec<[usize; 3]>,
 }
 
-/// Makes tables of a slot's rows, which is several times faster than writing them one by one.
+/// Sorts the rows of a slot and ingests them as SST files, which is several times faster than individual writes.
 pub struct SstIngester<'a> {
     db: &'a BulkDb,
     slot: SlotId,
     families: [RowBuffer; Family::ALL.len()],
-    /// Some rows of `index` are in the database already.
+    /// Whether some `index` rows were already ingested, so that new rows must be checked against them.
     has_flushed_index: bool,
 }
 
@@ -132,12 +146,14 @@ impl<'a> SstIngester<'a> {
         let key = |row: &[usize; 3]| &bytes[row[0]..row[1]];
         let value = |row: &[usize; 3]| &bytes[row[1]..row[2]];
         self.has_flushed_index |= family == Family::Index;
+        // Sort duplicate keys by descending value, so that deduplication keeps the greatest value.
         rows.sort_by(|a, b| key(a).cmp(key(b)).then_with(|| value(b).cmp(value(a))));
         rows.dedup_by_key(|row| key(row));
         self.db.ingest(self.slot, family, rows.iter().map(|row| (key(row), value(row))))
     }
 
-    /// `raft` comes last, with the row that [`is_whole`] looks for.
+    /// Ingests the remaining rows. The `raft` column family goes last, because it has the row that [`is_slot_restored`]
+    /// checks.
     pub fn finish(mut self) -> Result<()> {
         Family::ALL.into_iter().filter(|family| *family != Family::Raft).try_for_each(|family| self.flush(family))?;
         self.flush(Family::Raft)

@@ -1,4 +1,6 @@
-//! Rows as a node hands them out and as objects hold them: `u8 family | u32 key length | u32 value length | key | value` each.
+//! The row encoding and key range types shared by snapshot reads and repository objects.
+//!
+//! Each row is encoded as `u8 family | u32 key length | u32 value length | key | value`, with big-endian lengths.
 
 use crate::Result;
 use bytes::{Buf, BufMut, Bytes};
@@ -8,10 +10,10 @@ use wukong_api::ids::SlotId;
 use wukong_api::store::rows::RowFormat;
 use wukong_api::store::{Family, keys};
 
-/// In a node's answer, in the place of a family: the range has no more rows.
+/// Marks the end of a range in a read response. It takes the position of the next row's column family byte.
 pub const END_OF_RANGE: u8 = 0xff;
 
-/// A row of the database.
+/// A key-value pair and its column family.
 pub struct Row {
     pub family: Family,
     pub key: Bytes,
@@ -19,7 +21,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Takes the first row off `bytes`.
+    /// Removes the first row from `bytes` and returns it.
     pub fn split_from(bytes: &mut Bytes) -> Result<Self> {
         let mut parse = || {
             let family = *Family::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
@@ -30,24 +32,28 @@ impl Row {
                 value: bytes.split_to(value_len),
             })
         };
-        parse().ok_or_else(|| "rows have a form that this version does not know".to_owned())
+        parse().ok_or_else(|| "row data is truncated or has an unsupported encoding".to_owned())
     }
 
     pub fn decode<T: RowFormat>(&self) -> Result<T> {
         T::decode(&self.value).map_err(|_| self.corruption_error())
     }
 
-    /// The number that ends its key: a seq, an index or an epoch.
+    /// Returns the last 8 bytes of the key as a big-endian number: a seq, an index or an epoch, depending on the table.
     pub fn key_suffix(&self) -> Result<u64> {
         self.key.last_chunk().map(|end| u64::from_be_bytes(*end)).ok_or_else(|| self.corruption_error())
     }
 
     pub fn corruption_error(&self) -> String {
-        format!("the row {:x} of `{}` is damaged, or was written by a later version", self.key, self.family.name())
+        format!(
+            "row {:x} in column family `{}` is corrupt or was written by a later version",
+            self.key,
+            self.family.name()
+        )
     }
 }
 
-/// Appends a row.
+/// Appends an encoded row to `out`.
 pub fn encode_row(out: &mut Vec<u8>, family: Family, key: &[u8], value: &[u8]) {
     out.put_u8(family as u8);
     out.put_u32(key.len() as u32);
@@ -56,22 +62,24 @@ pub fn encode_row(out: &mut Vec<u8>, family: Family, key: &[u8], value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// Adds a value to the digest of a range. Keys do not count, because each node has its own number for a channel.
+/// Adds a row's value to the digest of a range. Keys are not hashed, because they contain node-local channel numbers.
 pub fn digest_value(digest: &mut Sha256, value: &[u8]) {
     digest.update((value.len() as u32).to_be_bytes());
     digest.update(value);
 }
 
-/// What is asked of a range.
+/// Selects the data that a read returns for a key range.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum ReadMode {
+    /// All rows in the range.
     Rows,
+    /// Only the last row, if there is one.
     LastRow,
-    /// One row, whose value is the digest.
+    /// A single row whose value is the SHA-256 digest of all values in the range.
     Digest,
 }
 
-/// The keys `[from, to)` of a family.
+/// The keys `[from, to)` in one column family, and how to read them.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct KeyRange {
     pub family: u8,
@@ -85,6 +93,7 @@ impl KeyRange {
         Self { family: family as u8, from: from.to_vec(), to: to.to_vec(), mode: ReadMode::Rows }
     }
 
+    /// Returns the range of all keys in one table of `slot`.
     pub fn table(family: Family, slot: SlotId, table: u8) -> Self {
         Self::new(family, &keys::singleton(slot, table), &keys::table_end(slot, table))
     }

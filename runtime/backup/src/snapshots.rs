@@ -1,4 +1,6 @@
-//! A node's part in a backup: views of its database as it was at one moment, each with a thread that reads ranges of it.
+//! The server side of a backup: opens RocksDB snapshots and serves key ranges from them.
+//!
+//! Each open snapshot has its own low-priority thread.
 
 use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode};
 use crate::{Result, limits, lower_thread_priority};
@@ -15,12 +17,12 @@ use wukong_storage::{DbSnapshot, Storage};
 use wukong_util::sync::lock;
 
 const SNAPSHOT_CLOSED: &str =
-    "the view of this backup is closed: the node was restarted, or nothing was read for too long";
+    "the snapshot for this backup is closed: the node was restarted, or the snapshot timed out";
 
-/// The node RPC of backups.
+/// The node RPC methods for backups.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BackupRpc {
-    /// Response: the bytes that were read, as [`Base64Bytes`].
+    /// Executes a snapshot request. The response is the result of [`BackupSnapshots::handle`] as [`Base64Bytes`].
     Backup(SnapshotRequest),
 }
 
@@ -30,70 +32,86 @@ impl Rpc for BackupRpc {
     }
 }
 
-/// What a node is asked about the view of this name.
+/// An operation on one node's snapshot. The `String` is the snapshot name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SnapshotRequest {
-    /// The node writes nothing from now until `Release`.
+    /// Opens the snapshot and pauses writes until `ResumeWrites` arrives, for at most one second.
     Open(String),
-    /// Fails if the node has not waited for it.
+    /// Resumes writes. Fails if the pause has already timed out, because the snapshots may then be inconsistent.
     ResumeWrites(String),
+    /// Reads one page of rows from the snapshot.
     Read(ReadRequest),
+    /// Releases the snapshot. Succeeds even if the snapshot does not exist.
     Close(String),
 }
 
-/// The body of `POST /backup/read`.
+/// The request body of `POST /backup/read`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadRequest {
+    /// The snapshot name returned by `POST /backup/begin`.
     pub snapshot: String,
+    /// The node to read from.
     pub node_id: NodeId,
+    /// The key ranges to read, as a postcard-encoded list of at most 1,024 ranges.
     pub ranges: Base64Bytes,
 }
 
-/// Ranges to read, and who waits for them. The first job of a view lets the node write again.
+/// The ranges to read and the sender for the response. The first job of a snapshot only resumes writes.
 type ReadJob = (Vec<KeyRange>, oneshot::Sender<Result<Vec<u8>>>);
 
-/// See the module.
+/// The backup snapshots that are open on this node.
 pub struct BackupSnapshots {
     pub(crate) storage: Arc<Storage>,
-    /// The one that was used last is last.
+    /// The name and job queue of each snapshot, least recently used first.
     active: Mutex<Vec<(String, SyncSender<ReadJob>)>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl BackupSnapshots {
+    /// Creates an empty set of snapshots for `storage`. Threads are only started when a snapshot is opened.
     pub fn new(storage: Arc<Storage>) -> Self {
         Self { storage, active: Mutex::default(), threads: Mutex::default() }
     }
 
-    /// Only the answer to a read has any bytes.
+    /// Executes `request` on this node. Returns the encoded rows for a read, and no bytes for other requests.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is closed, if too many snapshots or reads are pending, if the ranges are invalid, or if
+    /// RocksDB cannot read the rows.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
         match request {
             SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| SNAPSHOT_CLOSED)?,
             SnapshotRequest::ResumeWrites(snapshot) => return self.read(&snapshot, Vec::new()).await,
             SnapshotRequest::Read(ReadRequest { snapshot, ranges, .. }) => {
-                // Their count stands before them.
+                // Postcard encodes the length first, so the limit can be checked before decoding the ranges.
                 let is_within_limit =
                     |bytes: &Vec<u8>| postcard::from_bytes::<usize>(bytes).is_ok_and(|n| n <= limits::RANGES_MAX);
                 let ranges =
                     ranges.decode().filter(is_within_limit).and_then(|bytes| postcard::from_bytes(&bytes).ok());
-                return self.read(&snapshot, ranges.ok_or("ranges is not what `wukongim backup` sends")?).await;
+                return self
+                    .read(
+                        &snapshot,
+                        ranges.ok_or("ranges is invalid: expected the encoding that `wukongim backup` sends")?,
+                    )
+                    .await;
             }
             SnapshotRequest::Close(snapshot) => lock(&self.active).retain(|(name, _)| *name != snapshot),
         }
         Ok(Vec::new())
     }
 
+    /// Spawns the thread for a new snapshot. The returned receiver completes when the snapshot is open.
     fn open(&self, snapshot: String) -> Result<oneshot::Receiver<()>> {
         let (mut active, mut threads) = (lock(&self.active), lock(&self.threads));
         threads.retain(|thread| !thread.is_finished());
         if threads.len() >= 2 * limits::SNAPSHOTS_MAX {
-            return Err("too many backups begin at once".to_owned());
+            return Err("too many backups are starting at the same time".to_owned());
         }
         let ((jobs, jobs_rx), (opened_tx, opened_rx)) = (sync_channel(limits::QUEUED_READS_MAX), oneshot::channel());
         let storage = self.storage.clone();
         let thread =
             thread::Builder::new().name("backup".to_owned()).spawn(move || serve(&storage, opened_tx, &jobs_rx));
-        threads.push(thread.map_err(|e| format!("cannot start a thread: {e}"))?);
+        threads.push(thread.map_err(|e| format!("failed to start the backup thread: {e}"))?);
         if active.len() == limits::SNAPSHOTS_MAX {
             active.remove(0);
         }
@@ -107,7 +125,7 @@ impl BackupSnapshots {
             let mut active = lock(&self.active);
             let index = active.iter().position(|(name, _)| name == snapshot).ok_or(SNAPSHOT_CLOSED)?;
             active[index].1.try_send((ranges, reply_to)).map_err(|e| match e {
-                TrySendError::Full(_) => "too many reads wait for this view",
+                TrySendError::Full(_) => "too many reads are queued for this snapshot",
                 TrySendError::Disconnected(_) => SNAPSHOT_CLOSED,
             })?;
             active[index..].rotate_left(1);
@@ -117,13 +135,15 @@ impl BackupSnapshots {
 }
 
 impl Drop for BackupSnapshots {
-    /// The storage is closed only when nobody holds it.
+    /// Joins the snapshot threads, because the storage cannot close while they hold references to it.
     fn drop(&mut self) {
         lock(&self.active).clear();
         lock(&self.threads).drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
+/// Runs a snapshot thread: opens the snapshot, waits for `ResumeWrites`, and serves reads until the snapshot is closed
+/// or idle.
 fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<ReadJob>) {
     let (snapshot, write_guard) = storage.pause_writes_and_snapshot();
     let Some((_, resume_reply)) =
@@ -132,7 +152,7 @@ fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<Read
         return;
     };
     drop(write_guard);
-    // Who has gone asks again.
+    // A failed send means that the requester is gone. It retries if it still needs the response.
     let _ = resume_reply.send(Ok(Vec::new()));
     lower_thread_priority();
     while let Ok((ranges, reply_to)) = jobs.recv_timeout(limits::SNAPSHOT_IDLE_TIMEOUT) {
@@ -142,14 +162,14 @@ fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<Read
     }
 }
 
-/// As much of the ranges as one answer takes.
+/// Reads `ranges` in order until the response is full. Each completed range is followed by `END_OF_RANGE`.
 fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> {
     let (mut out, mut digested_bytes) = (Vec::new(), 0);
     if let Some(first) = ranges.first().filter(|range| range.family == Family::Log as u8) {
         snapshot.warm_cache(&first.from);
     }
     for KeyRange { family, from, to, mode } in ranges {
-        let family = *Family::ALL.get(usize::from(*family)).ok_or("there is no such family")?;
+        let family = *Family::ALL.get(usize::from(*family)).ok_or("unknown column family")?;
         if let ReadMode::Digest = mode {
             let (mut digest, bytes_max) = (Sha256::new(), digested_bytes + limits::DIGEST_BYTES_MAX);
             snapshot.scan(family, (from, to), false, |_, value| {

@@ -1,4 +1,4 @@
-//! The command's end of the routes below /backup.
+//! The client for the server's `/backup` HTTP routes, used by `wukongim backup`.
 
 use crate::cluster_snapshot::{SnapshotInfo, VERSION};
 use crate::rows::{END_OF_RANGE, KeyRange, Row};
@@ -14,10 +14,11 @@ use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_net::rpc::Base64Bytes;
 
-/// The node that is asked for a backup.
+/// The connection to the node that serves a backup.
 pub struct ServerClient<'a> {
+    /// The blocking client for the node's HTTP API.
     pub api: Api,
-    /// An error of a call, in words.
+    /// Converts an API error into a message for the operator.
     pub format_error: &'a (dyn Fn(&ApiError) -> String + Sync),
 }
 
@@ -29,7 +30,7 @@ impl ServerClient<'_> {
     }
 }
 
-/// The views of one backup. They are closed with this.
+/// The open snapshots of one backup on all nodes. Dropping this value closes them.
 pub struct Source<'a> {
     server: &'a ServerClient<'a>,
     pub info: SnapshotInfo,
@@ -40,11 +41,14 @@ impl<'a> Source<'a> {
         let info = serde_json::from_slice(&server.post("/backup/begin", &json!({}))?).ok();
         let source = info.map(|info| Self { server, info }).filter(|source| source.info.version == VERSION);
         source.ok_or_else(|| {
-            format!("the server is not of version {VERSION}. Take the backup with the server's own binary")
+            format!(
+                "the server's version is not {VERSION}. Create the backup with the same binary that the server runs"
+            )
         })
     }
 
-    /// Reads ranges in this order, each at its node. One request carries many of them.
+    /// Returns a reader that yields `ranges` in order, each from its given node. Multiple ranges are batched into one
+    /// request.
     pub fn read(&self, ranges: impl IntoIterator<Item = (NodeId, KeyRange)>) -> RangeReader<'_> {
         let mut reader = RangeReader { source: self, order: VecDeque::new(), nodes: BTreeMap::new() };
         for (node, range) in ranges {
@@ -57,21 +61,22 @@ impl<'a> Source<'a> {
 
 impl Drop for Source<'_> {
     fn drop(&mut self) {
-        // Else they are closed when they are idle.
+        // If this request fails, the snapshots are closed after the idle timeout.
         let _ = self.server.api.post("/backup/end", &json!({"snapshot": self.info.snapshot}));
     }
 }
 
-/// See [`Source::read`].
+/// A lazy, paginated reader over a list of key ranges. Created by [`Source::read`].
 pub struct RangeReader<'a> {
     source: &'a Source<'a>,
+    /// The node of each unfinished range, in read order.
     order: VecDeque<NodeId>,
-    /// What is left of each node's ranges, and of its last answer.
+    /// Each node's unfinished ranges, and the unread part of its last response.
     nodes: BTreeMap<NodeId, (VecDeque<KeyRange>, Bytes)>,
 }
 
 impl RangeReader<'_> {
-    /// `None` ends a range; the next call begins the next one.
+    /// Returns the next row, or `None` at the end of the current range. The call after `None` starts the next range.
     pub fn next_row(&mut self) -> Result<Option<Row>> {
         let Some(&node_id) = self.order.front() else { return Ok(None) };
         let (ranges, page) = self.nodes.entry(node_id).or_default();
@@ -89,12 +94,13 @@ impl RangeReader<'_> {
         }
         let row = Row::split_from(page)?;
         if page.is_empty() {
+            // The page ended in the middle of the range, so the next request continues after this key.
             ranges[0].from = [&row.key[..], &[0]].concat();
         }
         Ok(Some(row))
     }
 
-    /// The last row of the next range.
+    /// Consumes the rest of the current range and returns its last row, if any.
     pub fn last_row(&mut self) -> Result<Option<Row>> {
         let mut last = None;
         while let Some(row) = self.next_row()? {

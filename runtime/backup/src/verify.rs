@@ -1,4 +1,5 @@
-//! `wukongim verify`: whether a backup is whole, and whether a restored directory has exactly its rows.
+//! Implements `wukongim verify`: checks that a backup is complete and valid, and optionally that a restored directory
+//! contains exactly the backup's rows.
 
 use crate::Result;
 use crate::adopt::restored_from;
@@ -11,14 +12,19 @@ use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 use wukong_storage::{BulkDb, PLUGINS_FILE, file};
 
-/// What is wrong: at most one thing for each slot. An error means that it could not be checked.
+/// Verifies a backup and, if `dir` is given, compares the restored directory with it.
+///
+/// Returns the problems found: at most one per slot, and one for the plugin records. An empty list means success.
+///
+/// # Errors
+/// Fails if the check cannot run, for example because `dir` is locked or is not a freshly restored directory.
 pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<Vec<String>> {
     if let Some(dir) = dir
         && restored_from(dir)?.is_none()
     {
         return Err(format!(
-            "{} is not as `wukongim restore` leaves a directory. Compare it after the restore has ended and before a server starts \
-             with it; later use `wukongim check-data`",
+            "{} is not a freshly restored directory. Verify it after the restore has finished and before a server \
+             starts on it. After that, use `wukongim check-data`",
             dir.display()
         ));
     }
@@ -26,7 +32,7 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     let db = dir.map(BulkDb::open_read_only).transpose()?;
     let problems = for_each_slot("verify", |slot| {
         let result = match &db {
-            // Few slots have rows that are superseded, and to tell them takes a read for each row.
+            // Few slots have superseded rows, and detecting them costs one read per row, so try without that first.
             Some(db) => compare_slot(repository, manifest, slot, db, false)
                 .or_else(|_| compare_slot(repository, manifest, slot, db, true)),
             None => expand_slot(repository, manifest, slot, &mut |_, _, _| Ok(())),
@@ -36,20 +42,26 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     Ok(problems.into_iter().flatten().chain(verify_plugins(repository, manifest, dir).err()).collect())
 }
 
-/// Refuses unless `newest` is whole, and of the same server as the `old` backups. A server that has lost its disk starts empty, and
-/// its nightly backups must not push out those that have the data.
+/// Checks that it is safe to delete the `old` backups and keep `newest`.
+///
+/// A server that has lost its disk starts empty. Its scheduled backups must not cause the backups that still have the
+/// data to be pruned.
+///
+/// # Errors
+/// Fails if `newest` does not pass [`verify`], belongs to a different cluster than an old backup, or has no messages
+/// while an old backup has some.
 pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[String]) -> Result<()> {
     let differs = |old: &Manifest| old.cluster != newest.cluster || (newest.messages == 0 && old.messages > 0);
     if let Some(other) = old.iter().filter_map(|name| repository.read_manifest(name).ok()).find(differs) {
         return Err(format!(
-            "backup {} ({} messages) looks like that of another server than {} ({} messages). If the older one is no longer \
-             needed, as after a restore, run `wukongim backup prune` with --force",
+            "backup {} ({} messages) appears to be from another server than backup {} ({} messages). If the older \
+             backup is no longer needed, for example after a restore, run `wukongim backup prune` with --force",
             newest.name, newest.messages, other.name, other.messages
         ));
     }
     verify(repository, newest, None)?
         .pop()
-        .map_or(Ok(()), |reason| Err(format!("the newest backup is not whole: {reason}")))
+        .map_or(Ok(()), |reason| Err(format!("the newest backup failed verification: {reason}")))
 }
 
 fn verify_plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<()> {
@@ -62,13 +74,14 @@ fn verify_plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Pat
     }
 }
 
-/// Of rows in any order: how many, and the sum of their hashes.
+/// An order-independent checksum of a set of rows: their count and the sum of their hashes.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct RowChecksum {
     rows: u64,
     hash_sum: u64,
 }
 
+/// Compares the rows of `slot` in `db` with the rows in the backup, one column family at a time.
 fn compare_slot(
     repository: &Repository,
     manifest: &Manifest,
@@ -95,7 +108,9 @@ fn compare_slot(
         })?;
         if actual != expected {
             let (name, actual, expected) = (family.name(), actual.rows, expected.rows);
-            return Err(format!("the directory's {actual} rows of `{name}` differ from the backup's {expected}"));
+            return Err(format!(
+                "the directory's {actual} rows in column family `{name}` differ from the backup's {expected}"
+            ));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! How the commands work: on several slots at once, showing how far they are, and asking again when an answer fails.
+//! Helpers for the backup commands: parallel processing of slots with a progress bar, and retries with backoff.
 
 use crate::{Result, limits};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -10,7 +10,9 @@ use wukong_api::ids::SlotId;
 use wukong_util::limits::SLOTS;
 use wukong_util::sync::lock;
 
-/// What `work` gives for each slot, in their order. After an error no other slot is begun.
+/// Runs `work` for every slot on several threads and returns the results in slot order.
+///
+/// No new slot is started after an error. `operation` is the label of the progress bar.
 pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> Result<T> + Sync) -> Result<Vec<T>> {
     let style = ProgressStyle::with_template("{msg} {wide_bar} {pos} of {len} slots, {eta} left");
     let bar = ProgressBar::new(SLOTS.into()).with_style(style.map_err(|e| e.to_string())?).with_message(operation);
@@ -30,7 +32,7 @@ pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> 
     };
     std::thread::scope(|scope| {
         for _ in 1..limits::WORKERS {
-            // Without it the others do its part.
+            // If the spawn fails, the remaining threads do the work.
             let _ = std::thread::Builder::new().spawn_scoped(scope, worker);
         }
         worker();
@@ -41,7 +43,8 @@ pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> 
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Tries until the outcome `is_final`, a few times at most.
+/// Calls `attempt` with exponential backoff until `is_final` accepts the outcome, at most `ATTEMPTS_MAX` times. Returns
+/// the last outcome.
 pub fn with_retry<T>(attempt: impl Fn() -> T, is_final: impl Fn(&T) -> bool) -> T {
     for retries in 0..limits::ATTEMPTS_MAX - 1 {
         let outcome = attempt();

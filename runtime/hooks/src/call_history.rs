@@ -1,4 +1,4 @@
-//! The last calls to each receiver, for operators. Nothing of what they carried is kept.
+//! The most recent calls to each hook receiver, shown to operators. Request and response bodies are not stored.
 
 use crate::event_names::{BEFORE_SEND, CHECK_TOKEN};
 use crate::limits::CALL_HISTORY_MAX;
@@ -11,20 +11,26 @@ use wukong_proto::Text;
 use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 
-/// A call that has ended.
+/// A completed hook call.
 #[derive(Clone, Debug)]
 pub struct CallRecord {
+    /// The receiver that was called.
     pub receiver: Receiver,
+    /// The event name, such as `msg.notify`.
     pub event: &'static str,
+    /// The number of items in the call: 1 for an interceptor call, 0 for a test event.
     pub item_count: usize,
-    /// When it ended.
+    /// The completion time in Unix milliseconds.
     pub at_ms: u64,
+    /// The time from the start of the call to its result or timeout.
     pub duration: Duration,
+    /// One of `accepted`, `allowed`, `denied`, `failed` and `timeout`.
     pub outcome: &'static str,
+    /// The error message if `outcome` is `failed`, otherwise empty.
     pub error: Text,
 }
 
-/// A call under way.
+/// A hook call that has started but not completed.
 pub(crate) struct InFlightCall {
     receiver: Receiver,
     event: &'static str,
@@ -45,7 +51,7 @@ impl InFlightCall {
         }
     }
 
-    /// Without an answer, its time was over.
+    /// Converts the call into a history record. A `result` of `None` means that the call timed out.
     pub fn finish(self, result: Option<&HookResult>) -> CallRecord {
         let (outcome, error) = match result {
             Some(HookResult::Accepted) => ("accepted", Text::EMPTY),
@@ -59,7 +65,8 @@ impl InFlightCall {
     }
 }
 
-/// By receiver, so that a busy one does not push out the calls to a quiet one.
+/// The recent calls, newest first. Each receiver has its own queue, so that a busy receiver does not evict the records
+/// of the others.
 #[derive(Default)]
 pub(crate) struct CallHistory(Mutex<BTreeMap<Receiver, VecDeque<CallRecord>>>);
 

@@ -1,6 +1,6 @@
 //! The event names of interceptor calls, as webhooks receive them and operators see them.
 
-/// Asks whether a message may be sent.
+/// The event that checks whether a message may be sent.
 pub const BEFORE_SEND: &str = "msg.before_send";
-/// Asks whether a login token is valid.
+/// The event that checks whether a login token is valid.
 pub const CHECK_TOKEN: &str = "user.check_token";

@@ -1,5 +1,8 @@
-//! Where the shards' calls meet those who make them, on two threads: `hooks` for what somebody may be waiting for, and `webhooks`
-//! for what is told afterwards. That one yields the processor, so its bodies and system calls take the time that messages leave over.
+//! Routes hook calls from the shards to the [`HookCaller`] of each receiver, and returns the results.
+//!
+//! Calls run on two threads. The `webhooks` thread delivers webhook notifications. It has a lower scheduling priority,
+//! so that encoding bodies and making system calls does not take CPU time from message processing. The `hooks` thread
+//! runs all other calls, including those that a client is waiting for.
 
 use crate::call_history::{CallHistory, CallRecord, InFlightCall};
 use crate::limits::{TEST_TIMEOUT, WEBHOOK_THREAD_NICE};
@@ -19,42 +22,49 @@ use wukong_api::observation::Observation;
 use wukong_net::inbox::{Control, HookSink, Inbox};
 use wukong_util::sync::lock;
 
-/// The event with which an operator tries a webhook.
+/// The name of the event that an operator sends to test a webhook.
 const TEST_EVENT: &str = "webhook.test";
 
-/// The end of a call. It is dropped when the call's time is over.
+/// The future result of a hook call. The hub drops it when the call times out.
 pub type CallFuture = Pin<Box<dyn Future<Output = HookResult> + Send>>;
 
-/// Makes the calls to one receiver, each once.
+/// Makes hook calls to one receiver. An implementation does not retry, because the shards handle retries.
 pub trait HookCaller: Send + Sync {
-    /// Runs on a thread of the hub, and must not block it.
+    /// Starts a call. Runs on a hub thread and must not block.
     fn call(self: Arc<Self>, call: HookCall) -> CallFuture;
 
-    /// Sends an event that tells of nothing. `None`: this kind of receiver takes no such event.
+    /// Sends a test event without items. Returns `None` if this kind of receiver does not support test events.
     fn send_test_event(self: Arc<Self>, _event: &'static str) -> Option<CallFuture> {
         None
     }
 }
 
-/// Who has a say in what the shards tell and ask. Checkers are asked in this order.
+/// A component that contributes to the shards' [`HookConfig`]. Interceptors run in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfigSource {
+    /// The plugin host: interceptors and feeds of the installed plugins.
     Plugins,
+    /// The webhook settings: feeds, the `beforeSend` interceptor and the token check.
     Webhooks,
+    /// The backend's data source: the list of system uids.
     DataSource,
+    /// The built-in search: the feeds of the indexes.
     Search,
 }
 
-/// A caller, and what operators know it by.
+/// The display name of a receiver, and its caller.
 type NamedCaller = (String, Arc<dyn HookCaller>);
 
-/// The hub's threads, by name. They end after [`Hub::stop`].
+/// The names and join handles of the hub's threads. The threads exit after [`Hub::stop`].
 pub type HubThreads = [(&'static str, JoinHandle<io::Result<()>>); 2];
 
-/// See the module.
+/// Executes the shards' hook calls, and distributes the hook configuration to the shards. Each node has one hub.
 pub struct Hub {
+    /// The inbox of each shard, indexed by shard id.
     inboxes: Vec<Arc<Inbox>>,
+    /// The runtime of the `hooks` thread.
     runtime: Handle,
+    /// The runtime of the low-priority `webhooks` thread.
     webhook_runtime: Handle,
     stop: watch::Sender<bool>,
     log: Arc<ReceiverLog>,
@@ -64,11 +74,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Starts the threads that make hook calls. The log reports a receiver as recovered after `recovery_delay` without
-    /// a failed call.
-    ///
-    /// # Errors
-    /// A thread or its event loop cannot be created.
+    /// Returns an error if a thread or its event loop cannot be created.
     pub fn start(inboxes: Vec<Arc<Inbox>>, recovery_delay: Duration) -> io::Result<(Arc<Self>, HubThreads)> {
         let stop = watch::Sender::new(false);
         let (runtime, hooks_thread) = spawn_event_loop("hooks", 0, stop.subscribe())?;
@@ -80,30 +86,32 @@ impl Hub {
         Ok((Arc::new(hub), [("hooks", hooks_thread), ("webhooks", webhooks_thread)]))
     }
 
-    /// Ends the threads and every task on them.
+    /// Stops both threads and cancels all their tasks.
     pub fn stop(&self) {
         lock(&self.callers).clear();
         self.stop.send_replace(true);
     }
 
-    /// For tasks of callers.
+    /// Returns the runtime of the `hooks` thread, on which callers can spawn background tasks.
     #[must_use]
     pub const fn runtime(&self) -> &Handle {
         &self.runtime
     }
 
-    /// From now on `caller` makes the calls to this receiver, which operators know by `name`.
+    /// Sets the caller for `receiver`, replacing any previous one. Logs and the HTTP API show the receiver as `name`.
     pub fn register(&self, receiver: Receiver, name: &str, caller: Arc<dyn HookCaller>) {
         lock(&self.callers).insert(receiver, (name.to_owned(), caller));
     }
 
-    /// What operators call a receiver.
+    /// Returns the display name of a receiver, or a default name if the receiver is not registered.
     #[must_use]
     pub fn receiver_name(&self, receiver: Receiver) -> String {
         lock(&self.callers).get(&receiver).map_or_else(|| default_name(receiver), |(name, _)| name.clone())
     }
 
-    /// What one part wants, in place of what it wanted before. It holds for every call of the API that is made afterwards.
+    /// Replaces the configuration from `source` and, if it changed, sends the merged configuration to all shards.
+    ///
+    /// The change applies to every API call that starts after this method returns.
     pub fn configure(&self, source: ConfigSource, config: HookConfig) {
         let mut configs = lock(&self.configs);
         if *configs.entry(source).or_default() != config {
@@ -113,20 +121,20 @@ impl Hub {
         }
     }
 
-    /// The last calls to each receiver.
+    /// Returns the most recent calls, grouped by receiver and newest first within each group.
     #[must_use]
     pub fn recent_calls(&self) -> Vec<CallRecord> {
         self.history.all()
     }
 
-    /// Sends each webhook a test event, once.
+    /// Sends one test event to each configured webhook, without retries, and returns the results.
     pub async fn test_webhooks(&self) -> Vec<CallRecord> {
         let mut calls = Vec::new();
         for to in [Receiver::WEBHOOK, Receiver::AGENT_WEBHOOK] {
             let call = lock(&self.callers).get(&to).and_then(|(_, caller)| caller.clone().send_test_event(TEST_EVENT));
             let Some(call) = call else { continue };
             let in_flight = InFlightCall::new(to, TEST_EVENT, 0);
-            // On the thread that the connection will stay with.
+            // Run on the webhook thread, because a pooled connection stays on the runtime that opened it.
             let result =
                 self.webhook_runtime.spawn(async { tokio::time::timeout(TEST_TIMEOUT, call).await.ok() }).await;
             let record = in_flight.finish(result.ok().flatten().as_ref());
@@ -136,21 +144,22 @@ impl Hub {
         calls
     }
 
-    /// What all parts want.
+    /// Returns the merged configuration of all sources.
     #[must_use]
     pub fn config(&self) -> HookConfig {
         merge_configs(&lock(&self.configs))
     }
 
+    /// Makes one call, records it in the history and sends the result to the shard.
     async fn execute(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
         let caller = lock(&self.callers).get(&call.to).map(|(_, caller)| caller.clone());
         let in_flight = InFlightCall::from_call(&call);
         let result = match caller {
             Some(caller) => tokio::time::timeout(call.timeout, caller.call(*call)).await,
-            None => Ok(HookResult::Unavailable("it has not started yet".into())),
+            None => Ok(HookResult::Unavailable("the receiver has not started yet".into())),
         };
         self.history.record(in_flight.finish(result.as_ref().ok()));
-        // That the time is over the core knows by itself.
+        // A timeout is not reported, because the shard has its own timer for the call.
         if let Ok(result) = result {
             self.inboxes[usize::from(shard.0)].push_control(Control::HookCompleted(id, result));
         }
@@ -182,7 +191,7 @@ impl HookSink for Hub {
     }
 }
 
-/// A thread for tasks, whose nice value is so much above that of the process.
+/// Spawns a thread that runs a tokio runtime until `stop` is set. On Linux, `nice` is added to the thread's nice value.
 fn spawn_event_loop(
     name: &str,
     nice: i32,
@@ -191,19 +200,22 @@ fn spawn_event_loop(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // On Linux this is of the thread alone. It is only about speed: a kernel that refuses changes nothing else.
+        // On Linux the nice value is per thread. It only affects performance, so a failure is ignored.
         if cfg!(target_os = "linux") {
             let _ = rustix::process::nice(nice);
         }
         let _ = runtime.block_on(stop.wait_for(|stopped| *stopped));
-        // A name that is being looked up must not keep the process.
+        // Do not wait for blocking tasks: a pending DNS lookup must not delay the process exit.
         runtime.shutdown_background();
         Ok(())
     })?;
     Ok((handle, thread))
 }
 
-/// Dead letters outlast the setting that switched their receiver on. Built-in ones go by the section of their settings.
+/// Returns the display name of a receiver without looking at the registered callers. A built-in receiver is named after
+/// its configuration section.
+///
+/// Dead letters need such a name, because they remain after their receiver is disabled.
 pub(crate) fn default_name(receiver: Receiver) -> String {
     match receiver {
         Receiver::WEBHOOK => "webhook".to_owned(),

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-/// Nice value of the thread that calls webhooks: it gets a tenth of a processor that it shares with a busy reactor. Telling what that one
-/// takes in needs a fifteenth.
+/// The nice value of the thread that calls webhooks.
+///
+/// With this value, the thread gets about 1/10 of a CPU that it shares with a busy reactor. It needs about 1/15 to
+/// deliver the events for the messages that the reactor accepts.
 pub const WEBHOOK_THREAD_NICE: i32 = 10;
-/// Calls to each receiver that operators can look back at.
+/// Number of recent calls per receiver that are kept for operators.
 pub const CALL_HISTORY_MAX: usize = 20;
 /// The default time without a failed call after which the log reports a receiver as recovered. It keeps a receiver that
 /// fails intermittently from filling the log.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(3);
-/// For the answer to a test event.
+/// Timeout for the response to a webhook test event.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
-//! What the log says of receivers: one line when one begins to fail and one when it is back, however many shards call it.
+//! Logs outages of hook receivers: one line when a receiver starts failing and one when it recovers, regardless of how
+//! many shards call it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -9,11 +10,13 @@ use wukong_api::store::hooks::DeadLetterCause;
 use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
 
-/// A receiver's name, with the kind of its feed unless it is asked.
+/// The receiver's name and the kind of the failing feed. The kind is `None` for an interceptor.
 type OutageKey = (String, Option<FeedKind>);
 
+/// A period in which calls to a receiver fail on at least one shard.
 struct Outage {
     failing_shards: BTreeSet<ShardId>,
+    /// The time at which the outage started or a shard last recovered.
     changed_at: Instant,
     /// A task is waiting for the recovery delay to expire.
     recovery_timer_running: bool,
@@ -32,7 +35,7 @@ impl ReceiverLog {
         Self { recovery_delay, outages: Mutex::default(), dead_letter_limiter: Mutex::default() }
     }
 
-    /// The calls of a shard begin to fail, or with an empty `error` to succeed.
+    /// Records that a shard's calls started to fail or, if `error` is empty, to succeed again.
     pub fn on_health_changed(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: OutageKey, error: &str) {
         let (mut outages, now) = (lock(&self.outages), Instant::now());
         match outages.get_mut(&key) {
@@ -40,9 +43,9 @@ impl ReceiverLog {
             None => {
                 match &key {
                     (name, Some(kind)) => {
-                        tracing::warn!("{name} fails on {} and will be tried again: {error}", kind.event())
+                        tracing::warn!(receiver = %name, event = %kind.event(), %error, "hook call failed; retrying")
                     }
-                    (name, None) => tracing::warn!("{name} fails when it is asked: {error}"),
+                    (name, None) => tracing::warn!(receiver = %name, %error, "interceptor call failed"),
                 }
                 outages.insert(
                     key,
@@ -66,7 +69,8 @@ impl ReceiverLog {
         }
     }
 
-    /// Gives how long to wait before the next look, if there is to be one.
+    /// Ends the outage if no shard has failed for `recovery_delay`. Returns the time until the next check, or `None` if
+    /// no further check is needed.
     fn close_if_recovered(&self, key: &OutageKey) -> Option<Duration> {
         let mut outages = lock(&self.outages);
         let outage = outages.get_mut(key)?;
@@ -78,24 +82,28 @@ impl ReceiverLog {
         if remaining.is_none() {
             outages.remove(key);
             match key {
-                (name, Some(kind)) => tracing::info!("{name} takes {} again", kind.event()),
-                (name, None) => tracing::info!("{name} answers again"),
+                (name, Some(kind)) => tracing::info!(receiver = %name, event = %kind.event(), "receiver recovered"),
+                (name, None) => tracing::info!(receiver = %name, "interceptor recovered"),
             }
         }
         remaining
     }
 
-    /// At a horizon there may be thousands, so each feed has one line a minute.
+    /// Logs a new dead letter, at most once per minute for each feed. Thousands of items can reach the max retry age at
+    /// the same time.
     pub fn on_dead_letter(&self, name: &str, feed: Feed, cause: DeadLetterCause) {
         if lock(&self.dead_letter_limiter).should_log(feed, Instant::now()) {
             let reason = match cause {
-                DeadLetterCause::Rejected => "it failed again and again while others were accepted",
-                DeadLetterCause::MaxRetryAge => "it still failed when its horizon was over",
-                DeadLetterCause::Unreadable => "the message is damaged on disk",
+                DeadLetterCause::Rejected => "the item failed repeatedly while the receiver accepted other items",
+                DeadLetterCause::MaxRetryAge => "the item still failed after the max retry age",
+                DeadLetterCause::Unreadable => "the message is corrupt on disk",
             };
             let event = feed.kind.event();
             tracing::error!(
-                "a {event} for {name} became a dead letter: {reason}. `wukongim hooks list` shows all of them"
+                receiver = %name,
+                %event,
+                reason,
+                "hook event became a dead letter; run `wukongim hooks list` to see all dead letters"
             );
         }
     }

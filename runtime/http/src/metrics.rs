@@ -1,4 +1,4 @@
-//! Figures in the Prometheus text format.
+//! Builds the node's metrics from shard and process statistics, and renders them in the Prometheus text format.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -6,29 +6,31 @@ use wukong_api::histograms::{BOUNDS_US, Histogram, Histograms};
 use wukong_net::inbox::ShardMetrics;
 use wukong_proto::ReasonCode;
 
-/// One metric with its values by label set.
+/// A Prometheus metric family: a name, a help text, a type, and one value per label set.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metric {
     name: String,
     help: &'static str,
     kind: &'static str,
-    /// Labels as they stand between the braces, and the value.
+    /// The suffix and value of each series. The suffix follows the metric name, for example `{shard="0"}` or `_sum`.
     values: Vec<(String, f64)>,
 }
 
 impl Metric {
-    /// A count that only grows; `_total` is put behind its name.
+    /// Creates a counter with no values. Appends `_total` to `name`.
     #[must_use]
     pub fn counter(name: impl std::fmt::Display, help: &'static str) -> Self {
         Self { name: format!("{name}_total"), help, kind: "counter", values: Vec::new() }
     }
 
+    /// Creates a gauge with no values.
     #[must_use]
     pub fn gauge(name: impl Into<String>, help: &'static str) -> Self {
         Self { name: name.into(), help, kind: "gauge", values: Vec::new() }
     }
 
-    /// Cumulative buckets (upper bound in seconds, count), with the count and the sum of all.
+    /// Creates a histogram from cumulative `buckets`, given as `(upper bound, count)`, and the `count` and `sum` of all
+    /// observations. Adds the `+Inf` bucket.
     #[must_use]
     pub fn histogram(name: &str, help: &'static str, buckets: &[(f64, u64)], count: u64, sum: f64) -> Self {
         let mut values: Vec<_> = buckets.iter().map(|(le, n)| (format!("_bucket{{le=\"{le}\"}}"), *n as f64)).collect();
@@ -38,7 +40,7 @@ impl Metric {
         Self { name: name.to_owned(), help, kind: "histogram", values }
     }
 
-    /// Adds a value; `labels` is empty or like `shard="0"`.
+    /// Adds a series. `labels` is empty or has the form `shard="0"`, without braces.
     #[must_use]
     pub fn with_value(mut self, labels: &str, value: f64) -> Self {
         let suffix = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
@@ -94,40 +96,44 @@ metric_names! {
     UsersOnline = "wukongim_users_online",
 }
 
-/// All that a node measures, at one moment. `/metrics` writes it out; `/varz`, `/stats` and the history pick from it by name.
+/// A snapshot of all metrics of a node. `/metrics` renders it; `/varz`, `/stats` and the history look up individual
+/// metrics in it.
 #[derive(Clone, Debug, Default)]
 pub struct NodeMetrics {
+    /// All metric families.
     pub metrics: Vec<Metric>,
-    /// Of all shards together. `None`: one of them did not answer, and a smaller sum would look like a restart.
+    /// The histograms, summed over all shards. `None` if a shard did not respond, because a partial sum would look like
+    /// a counter reset.
     pub histograms: Option<Histograms>,
 }
 
 impl NodeMetrics {
-    /// The sum over all labels. `None`: it was not measured.
+    /// Returns the sum of a metric over all label sets, or `None` if the metric was not collected.
     #[must_use]
     pub fn sum(&self, name: MetricName) -> Option<f64> {
         self.sum_by_name(name.as_str())
     }
 
-    /// The same of whole numbers.
+    /// Returns [`Self::sum`] as an integer.
     #[must_use]
     pub fn sum_u64(&self, name: MetricName) -> Option<u64> {
         self.sum(name).map(|sum| sum as u64)
     }
 
-    /// Private, so that other modules cannot look up a name that is not in [`MetricName::ALL`].
+    /// Sums the metric with the given name. This is private, so that other modules cannot look up a name that is not in
+    /// [`MetricName::ALL`].
     fn sum_by_name(&self, name: &str) -> Option<f64> {
         let metric = self.metrics.iter().find(|metric| metric.name == name)?;
         Some(metric.values.iter().map(|(_, value)| value).sum())
     }
 }
 
-/// The page.
+/// Renders `metrics` in the Prometheus text exposition format.
 #[must_use]
 pub fn render_prometheus(metrics: &[Metric]) -> String {
     let mut out = String::new();
     for m in metrics {
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(out, "# HELP {} {}\n# TYPE {} {}", m.name, m.help, m.name, m.kind);
         for (suffix, value) in &m.values {
             let _ = writeln!(out, "{}{suffix} {value}", m.name);
@@ -136,7 +142,7 @@ pub fn render_prometheus(metrics: &[Metric]) -> String {
     out
 }
 
-/// All figures of the shards, one metric per name.
+/// Converts `(shard index, snapshot)` pairs to one metric per name, with a `shard` label on each value.
 #[must_use]
 pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
     let mut metrics: Vec<Metric> = Vec::new();
@@ -150,23 +156,28 @@ pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
     for (shard, snapshot) in shards {
         let labels = format!("shard=\"{shard}\"");
         for (name, value) in snapshot.state_machine.counters.iter().copied().chain(snapshot.reactor.iter()) {
-            let help = wukong_net::stats::ReactorStats::help(name).unwrap_or("Counted by the shard since it started.");
+            let help =
+                wukong_net::stats::ReactorStats::help(name).unwrap_or("Per-shard total since the server started.");
             add(Metric::counter(format_args!("wukongim_{name}"), help), &labels, value);
         }
         for (name, value) in snapshot.state_machine.links.iter().copied() {
             add(
-                Metric::counter(format_args!("wukongim_link_{name}"), "Between the shard and other nodes."),
+                Metric::counter(format_args!("wukongim_link_{name}"), "Per-shard total for the links to other nodes."),
                 &labels,
                 value,
             );
         }
-        let wakes = Metric::counter("wukongim_wakes_by_other_shards", "Times mail woke the shard's thread.");
+        let wakes = Metric::counter(
+            "wukongim_wakes_by_other_shards",
+            "Number of times that a message from another shard woke this shard's thread.",
+        );
         add(wakes, &labels, snapshot.wakes_by_other_shards);
         for (name, value) in snapshot.state_machine.gauges.iter().copied() {
-            add(Metric::gauge(format!("wukongim_{name}"), "Now, by shard."), &labels, value);
+            add(Metric::gauge(format!("wukongim_{name}"), "Current per-shard value."), &labels, value);
         }
-        let waiting_gauge =
-            |queue: &str| Metric::gauge(format!("wukongim_{queue}_waiting"), "Waiting in the shard's inbox.");
+        let waiting_gauge = |queue: &str| {
+            Metric::gauge(format!("wukongim_{queue}_waiting"), "Amount currently queued in the shard's inbox.")
+        };
         add(waiting_gauge("shard_msgs"), &labels, snapshot.shard_msgs_waiting);
         add(waiting_gauge("calls"), &labels, snapshot.calls_waiting);
         add(waiting_gauge("peer_bytes"), &labels, snapshot.peer_bytes_waiting);
@@ -174,13 +185,14 @@ pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
     metrics
 }
 
-/// As the specification names a reason code; a back end's own code goes by its number.
+/// Returns the spec's name for a reason code. A custom code from a backend has no name and is returned as a number.
 #[must_use]
 pub fn reason_name(code: u8) -> String {
     ReasonCode(code).name().map_or_else(|| code.to_string(), str::to_owned)
 }
 
-/// In units of so many microseconds.
+/// Converts a latency histogram to a metric. `unit_us` is the metric's unit in microseconds, for example `1e6` for
+/// seconds.
 fn latency_histogram(name: &str, help: &'static str, histogram: &Histogram, unit_us: f64) -> Metric {
     let cumulative_count = |index: usize| histogram.buckets[..=index].iter().sum();
     let buckets: Vec<_> =
@@ -188,28 +200,40 @@ fn latency_histogram(name: &str, help: &'static str, histogram: &Histogram, unit
     Metric::histogram(name, help, &buckets, cumulative_count(BOUNDS_US.len()), histogram.sum_us as f64 / unit_us)
 }
 
-/// Latencies and refusals of the whole node.
+/// Returns the node-wide latency histograms and the counters of rejected messages and logins.
 #[must_use]
 pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
     let with_reason =
         |metric: Metric, reason: &str, count: u64| metric.with_value(&format!("reason=\"{reason}\""), count as f64);
-    // Prometheus sees no increase in a series' first value, so those that tell of the server's own trouble are there from the start.
+    // Prometheus does not count the first value of a series as an increase. The series that indicate server problems
+    // must therefore exist from the start, with the value 0.
     let mut refused = histograms.sends_refused.clone();
     for reason in [ReasonCode::SYSTEM_ERROR, ReasonCode::RATE_LIMIT] {
         refused.entry(reason.0).or_default();
     }
-    let sends = Metric::counter("wukongim_sends_refused", "Messages of clients and back ends that were refused.");
-    let logins = Metric::counter("wukongim_logins_refused", "Logins that were refused.");
+    let sends = Metric::counter("wukongim_sends_refused", "Rejected messages from clients and backends, by reason.");
+    let logins = Metric::counter("wukongim_logins_refused", "Rejected logins, by reason.");
     [
-        latency_histogram("wukongim_sendack_seconds", "From a SEND to its SENDACK.", &histograms.sendack, 1e6),
-        latency_histogram("wukongim_recv_seconds", "From a SEND to each first RECV.", &histograms.recv, 1e6),
-        latency_histogram("app_message_latency_milliseconds", "From a SEND to each first RECV.", &histograms.recv, 1e3),
+        latency_histogram("wukongim_sendack_seconds", "Latency from a SEND to its SENDACK.", &histograms.sendack, 1e6),
+        latency_histogram(
+            "wukongim_recv_seconds",
+            "Latency from a SEND to each RECV, excluding retries.",
+            &histograms.recv,
+            1e6,
+        ),
+        latency_histogram(
+            "app_message_latency_milliseconds",
+            "Latency from a SEND to each RECV, excluding retries.",
+            &histograms.recv,
+            1e3,
+        ),
         refused.iter().fold(sends, |metric, (code, count)| with_reason(metric, &reason_name(*code), *count)),
         histograms.logins_refused.iter().fold(logins, |metric, (name, count)| with_reason(metric, name, *count)),
     ]
 }
 
-/// Names of the reference, with the figures here that add up to each (webhooks-and-config 9.1). It calls current values counters, too.
+/// Upstream WuKongIM's metric names, each with the `wukongim_` metrics whose sum gives its value (webhooks-and-config
+/// 9.1). Upstream exports all of them as counters, even those that are gauges.
 const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
     ("app_conn_count", &["sockets"]),
     ("app_online_user_count", &["users_online"]),
@@ -236,27 +260,33 @@ const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
     ("system_intranet_outgoing_bytes", &["peer_bytes_out_total"]),
 ];
 
-/// Figures of all shards together, under the names that dashboards for the reference use.
+/// Returns node-wide totals under upstream's metric names, so that dashboards for upstream WuKongIM keep working.
 #[must_use]
 pub fn upstream_metrics(node_metrics: &NodeMetrics) -> Vec<Metric> {
     let to_upstream = |(name, sources): &(&str, &[&str])| {
         let sum: Option<f64> =
             sources.iter().map(|source| node_metrics.sum_by_name(&format!("wukongim_{source}"))).sum();
-        Some(Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with_value("", sum?))
+        Some(
+            Metric::counter(name, "Node-wide value under its WuKongIM v2 name, for compatibility.")
+                .with_value("", sum?),
+        )
     };
     UPSTREAM_METRICS.iter().filter_map(to_upstream).collect()
 }
 
-/// The process as the kernel sees it, where it says so.
+/// The resource usage of this process, read from `/proc`. A field is `None` if the kernel does not report it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessStats {
+    /// The resident set size in bytes.
     pub resident_bytes: Option<u64>,
+    /// The number of threads.
     pub threads: Option<u64>,
-    /// Processor time, user and system.
+    /// The sum of user and system CPU time.
     pub cpu_time: Option<Duration>,
 }
 
 impl ProcessStats {
+    /// Reads the current values from `/proc/self`.
     #[must_use]
     pub fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -265,7 +295,8 @@ impl ProcessStats {
             line.split_whitespace().next()?.parse::<u64>().ok()
         };
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // Behind the name, which may hold anything but ends with the last bracket: fields 12 and 13, in ticks of 10 ms.
+        // The command name may contain any character, but it ends at the last `)`. The 12th and 13th fields after it
+        // are `utime` and `stime`, in ticks of 10 ms.
         let ticks = stat.rsplit(')').next().map(|rest| rest.split_whitespace().skip(11).take(2));
         let ticks = ticks.and_then(|t| t.map(|t| t.parse::<u64>().ok()).sum::<Option<u64>>());
         Self {
@@ -276,35 +307,45 @@ impl ProcessStats {
     }
 }
 
-/// The same as metrics.
+/// Returns the standard `process_*` metrics and `wukongim_build_info`.
 #[must_use]
 pub fn process_metrics() -> Vec<Metric> {
     let mut metrics = Vec::new();
     let process = ProcessStats::read();
     if let Some(bytes) = process.resident_bytes {
-        metrics.push(Metric::gauge("process_resident_memory_bytes", "Resident memory.").with_value("", bytes as f64));
+        metrics.push(
+            Metric::gauge("process_resident_memory_bytes", "Resident memory size in bytes.")
+                .with_value("", bytes as f64),
+        );
     }
     if let Some(threads) = process.threads {
-        metrics.push(Metric::gauge("process_threads", "Threads.").with_value("", threads as f64));
+        metrics.push(
+            Metric::gauge("process_threads", "Number of OS threads in the process.").with_value("", threads as f64),
+        );
     }
     if let Some(cpu_time) = process.cpu_time {
-        metrics.push(Metric::counter("process_cpu_seconds", "Processor time.").with_value("", cpu_time.as_secs_f64()));
+        metrics.push(
+            Metric::counter("process_cpu_seconds", "Total user and system CPU time in seconds.")
+                .with_value("", cpu_time.as_secs_f64()),
+        );
     }
     if let Some(max_fds) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
         metrics.push(
-            Metric::gauge("process_max_fds", "Files and sockets that may be open.").with_value("", max_fds as f64),
+            Metric::gauge("process_max_fds", "Maximum number of open file descriptors.").with_value("", max_fds as f64),
         );
     }
-    let build = Metric::gauge("wukongim_build_info", "Always 1.");
+    let build = Metric::gauge("wukongim_build_info", "Always 1. The label holds the server version.");
     metrics.push(build.with_value(&format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0));
     metrics
 }
 
-/// Counting them takes as long as there are connections, so only `/metrics` does.
+/// Returns the number of open file descriptors, or `None` if `/proc` cannot be read.
+///
+/// The cost grows with the number of connections, so only `/metrics` calls this function.
 #[must_use]
 pub fn open_fds_metric() -> Option<Metric> {
     let files = std::fs::read_dir("/proc/self/fd").ok()?;
-    Some(Metric::gauge("process_open_fds", "Open files and sockets.").with_value("", files.count() as f64))
+    Some(Metric::gauge("process_open_fds", "Number of open file descriptors.").with_value("", files.count() as f64))
 }
 
 #[cfg(test)]
@@ -324,7 +365,8 @@ mod tests {
         };
         let text = render_prometheus(&shard_metrics(&[(0, snapshot(1)), (1, snapshot(5))]));
         assert!(text.contains(
-            "# TYPE wukongim_sends_total counter\nwukongim_sends_total{shard=\"0\"} 1\nwukongim_sends_total{shard=\"1\"} 5\n"
+            "# TYPE wukongim_sends_total counter\nwukongim_sends_total{shard=\"0\"} 1\n\
+             wukongim_sends_total{shard=\"1\"} 5\n"
         ));
         assert!(text.contains("wukongim_channels{shard=\"1\"} 10\n"));
         assert_eq!(text.matches("# TYPE wukongim_sends_total").count(), 1);
@@ -336,7 +378,8 @@ mod tests {
         let text = render_prometheus(&[h]);
         assert!(text.ends_with(
             "wukongim_sync_seconds_bucket{le=\"0.001\"} 2\nwukongim_sync_seconds_bucket{le=\"0.01\"} 5\n\
-             wukongim_sync_seconds_bucket{le=\"+Inf\"} 6\nwukongim_sync_seconds_sum 0.5\nwukongim_sync_seconds_count 6\n"
+             wukongim_sync_seconds_bucket{le=\"+Inf\"} 6\nwukongim_sync_seconds_sum 0.5\n\
+             wukongim_sync_seconds_count 6\n"
         ));
     }
 }

@@ -1,5 +1,7 @@
-//! The pages that the binary carries in itself. `make web` builds them from `web/`, and what it builds is committed, compressed as it
-//! is delivered: nobody needs Node to build the server.
+//! Serves the web pages that are embedded in the binary.
+//!
+//! `make web` builds the pages from `web/`. The gzip-compressed output is committed, so building the server does not
+//! require Node.js.
 
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -9,11 +11,13 @@ use flate2::read::GzDecoder;
 use std::io::Read;
 use std::sync::{Arc, OnceLock};
 
-/// Pages show what strangers wrote. So they run nothing but their own script, load nothing from elsewhere, and are in nobody's frame.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; base-uri 'none'; \
+/// The pages display untrusted user content. This policy therefore allows only their own scripts and resources, and
+/// forbids embedding them in frames.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+    base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'";
 
-/// The [`Page`] that was built from `web/NAME`.
+/// Embeds the files in `web/NAME/dist` and returns them as a [`Page`].
 #[macro_export]
 macro_rules! page {
     ($name:literal) => {
@@ -24,7 +28,8 @@ macro_rules! page {
             $crate::page!($name, "/licenses.txt", "licenses.txt", "text/plain"),
         ])
     };
-    // The path is taken from the calling file, which must lie in a folder of `src`. An absolute one would tie a build to its clone.
+    // The path is relative to the calling file, which must be in a direct subdirectory of `src`. An absolute path would
+    // make the build output depend on the location of the checkout.
     ($name:literal, $path:literal, $file:literal, $media_type:literal) => {
         $crate::web::File::new(
             $path,
@@ -35,15 +40,16 @@ macro_rules! page {
 }
 pub use page;
 
-/// The files of one page.
+/// The embedded files of one page: its HTML, script, style sheet and license texts.
 pub struct Page(pub [File; 4]);
 
 impl Page {
-    /// Serves the files to anybody. `connect_src` is what the script may connect to, in the words of a content security policy.
+    /// Returns a router that serves the files without authentication. `connect_src` is the value of the Content
+    /// Security Policy's `connect-src` directive.
     pub fn router(&'static self, connect_src: &str) -> Router {
         let policy: Arc<str> = format!("{CONTENT_SECURITY_POLICY}; connect-src {connect_src}").into();
         self.0.iter().fold(Router::new(), |router, file| {
-            // Weak, because it stands for both encodings.
+            // The ETag is weak, because the compressed and uncompressed responses share it.
             let (policy, etag) = (policy.clone(), format!("W/\"{:08x}\"", crc32fast::hash(file.gzip)));
             router.route(
                 file.path,
@@ -53,17 +59,18 @@ impl Page {
     }
 }
 
-/// One file of a page.
+/// One embedded, gzip-compressed file of a page.
 pub struct File {
     path: &'static str,
     content_type: &'static str,
     gzip: &'static [u8],
-    /// Unpacked for the first caller that takes no gzip.
+    /// The uncompressed content, created when the first client that does not accept gzip requests it. `None` if
+    /// decompression failed.
     decompressed: OnceLock<Option<Vec<u8>>>,
 }
 
 impl File {
-    /// What is served at `path`.
+    /// Creates a file that is served at the URL path `path`. `gzip` is its compressed content.
     #[must_use]
     pub const fn new(path: &'static str, content_type: &'static str, gzip: &'static [u8]) -> Self {
         Self { path, content_type, gzip, decompressed: OnceLock::new() }
@@ -75,7 +82,7 @@ impl File {
             (header::CONTENT_SECURITY_POLICY, policy),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "same-origin"),
-            // The names stay when the server is upgraded, so a browser has to ask each time.
+            // File names do not change when the server is upgraded, so browsers must revalidate on every load.
             (header::CACHE_CONTROL, "no-cache"),
             (header::ETAG, etag),
             (header::VARY, "Accept-Encoding"),

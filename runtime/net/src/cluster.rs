@@ -25,69 +25,87 @@ use wukong_api::status::ClusterReport;
 const RPCS_PER_CLASS_MAX: [usize; 3] = [2, 1, 4];
 /// Maximum requests in flight to one node, over all classes.
 pub const RPCS_PER_NODE_MAX: usize = RPCS_PER_CLASS_MAX[0] + RPCS_PER_CLASS_MAX[1] + RPCS_PER_CLASS_MAX[2];
-/// Enquiries that are being answered, of all nodes.
+/// Maximum number of inbound node RPCs that are handled concurrently, over all nodes.
 const INBOUND_RPCS_MAX: usize = RPCS_PER_NODE_MAX * BOOTSTRAP_NODES_MAX;
-/// What a client or a probe waits for may take this long.
+/// Timeout for lookups that a client or a health probe is waiting for.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two cards for a member without a link.
+/// Interval at which this node sends its [`NodeInfo`] to a cluster member that has no link to it.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Node RPCs about cluster membership.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ClusterRpc {
-    /// Carries the sender's [`Card`]. Response: the receiver's.
+    /// Carries the sender's [`NodeInfo`]. The response is the receiver's [`NodeInfo`].
     NodeInfo(Box<NodeInfo>),
-    /// Response: [`About`].
+    /// Requests the receiver's [`ProcessInfo`].
     ProcessInfo,
 }
 
 impl Rpc for ClusterRpc {}
 
-/// What `/route` tells clients: host and port without a scheme for TCP, with one for WebSocket.
+/// The addresses of a node that `GET /route` returns to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
+    /// Address for TCP clients, as `host:port` without a scheme.
     pub tcp_addr: String,
+    /// URL for WebSocket clients, including the scheme.
     pub ws_addr: String,
+    /// URL for WebSocket clients that use TLS, including the scheme. Empty if the node has none.
     pub wss_addr: String,
+    /// Address for TCP clients on the internal network, as `host:port`. Empty if not configured.
     #[serde(skip)]
     pub intranet_tcp_addr: String,
 }
 
-/// What a process tells of itself.
+/// The addresses and status that a node's process reports about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProcessInfo {
+    /// The public addresses for clients.
     #[serde(flatten)]
     pub addresses: Addresses,
+    /// A copy of [`Addresses::intranet_tcp_addr`], which `Addresses` does not serialize.
     pub intranet_tcp_addr: String,
+    /// The address at which backends reach the node's HTTP API.
     pub api_addr: String,
+    /// The version of the server binary.
     pub version: String,
+    /// Time since the process started, formatted for display.
     pub uptime: String,
+    /// Number of client connections, over all shards.
     pub connections: u64,
-    /// Why it is not ready; empty if it is.
+    /// The reason why the node is not ready. Empty if the node is ready.
     pub error: String,
 }
 
+/// The node RPC client state for one other node.
 struct RemoteNode {
+    /// Address of the node's peer port, as `host:port`.
     addr: String,
+    /// Limits the requests in flight to the node. Indexed by [`rpc::RpcClass`].
     permits: [Semaphore; RPCS_PER_CLASS_MAX.len()],
-    /// They hold as long as that process lives.
+    /// The node's process info, and the incarnation that reported it. The entry is valid until the node restarts.
     cached_info: Mutex<Option<(Incarnation, ProcessInfo)>>,
 }
 
 /// This node's view of the cluster, and its node RPC client.
 pub struct Cluster {
+    /// The cluster id.
     pub id: u128,
+    /// This node's own info. Other nodes receive it through [`Self::current_info`].
     pub info: NodeInfo,
+    /// The address at which backends reach this node's HTTP API.
     pub api_addr: String,
+    /// The links to the other nodes.
     pub peers: Peers,
     remote_nodes: BTreeMap<NodeId, RemoteNode>,
     rpc_transport: Arc<RpcTransport>,
-    /// Of the shard of the cluster's slot. Like any other, it knows all leaders.
+    /// Inbox of the shard that hosts the cluster slot. Like every shard, it knows the leaders of all slots.
     inbox: Arc<Inbox>,
 }
 
 impl Cluster {
-    /// `card` and `api_addr` are this node's.
+    /// Creates the view of cluster `id`. `info` and `api_addr` describe this node. `inbox` belongs to the shard that
+    /// hosts the cluster slot.
     #[must_use]
     pub fn new(
         id: u128,
@@ -103,78 +121,85 @@ impl Cluster {
         Self { id, info, api_addr, peers, remote_nodes, rpc_transport, inbox }
     }
 
+    /// Returns this node's id.
     pub const fn node(&self) -> NodeId {
         self.info.member.node
     }
 
-    /// All, in the order of their ids.
+    /// Returns the ids of all nodes, including this one, in ascending order.
     pub fn nodes(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.remote_nodes.keys().copied().collect();
         nodes.insert(self.rank(), self.node());
         nodes
     }
 
-    /// Where this one stands among them.
+    /// Returns this node's index in [`Self::nodes`].
     pub fn rank(&self) -> usize {
         self.peers.rank().0
     }
 
-    /// The other node with this number, if there is one.
+    /// Converts `id` to a [`NodeId`]. Returns `None` unless it is the id of another node of the cluster.
     pub fn find_remote_node(&self, id: u64) -> Option<NodeId> {
         u16::try_from(id).ok().map(NodeId).filter(|node| self.remote_nodes.contains_key(node))
     }
 
+    /// Returns the remote process of every link that is up.
     pub fn links(&self) -> Vec<PeerProcess> {
         self.peers.status().iter().filter_map(|peer| peer.up).collect()
     }
 
+    /// Returns the process that runs at `node`, or `None` if the link to `node` is down.
     pub fn link(&self, node: NodeId) -> Option<PeerProcess> {
         self.links().into_iter().find(|link| link.node == node)
     }
 
-    /// The nodes to which there is no link.
+    /// Returns the ids of the other nodes whose link is down.
     #[must_use]
     pub fn unlinked_nodes(&self) -> Vec<u16> {
         self.peers.status().iter().filter(|peer| peer.up.is_none()).map(|peer| peer.node.0).collect()
     }
 
-    /// Says so if this node is linked with too few.
+    /// Returns an error message if this node and its linked nodes do not form a majority of the cluster.
     pub fn no_majority_error(&self) -> Option<String> {
         let unlinked = self.unlinked_nodes();
         (2 * unlinked.len() > self.remote_nodes.len())
-            .then(|| format!("no majority: there is no link to the nodes {unlinked:?}"))
+            .then(|| format!("no majority: the links to nodes {unlinked:?} are down"))
     }
 
-    /// By slot. `None`: the shard does not answer.
+    /// Returns the route to each slot's leader, indexed by slot, or `None` if the shard does not respond in time.
     pub async fn routes(&self) -> Option<Vec<Route>> {
         let (reply_to, routes) = oneshot::channel();
         self.inbox.push_control(Control::Routes(reply_to));
         timeout(QUERY_TIMEOUT, routes).await.ok()?.ok()
     }
 
-    /// The cluster's slot. `None`: the shard does not answer.
+    /// Returns the state of the cluster slot, or `None` if the shard has no report or does not respond in time.
     pub async fn cluster_report(&self) -> Option<ClusterReport> {
         let (reply_to, report) = oneshot::channel();
         self.inbox.push_control(Control::ClusterReport(reply_to));
         timeout(QUERY_TIMEOUT, report).await.ok()?.ok()?
     }
 
-    /// How many slots have no leader that this node reaches. `None`: the shard does not answer.
+    /// Returns the number of slots without a reachable leader, or `None` if the shard does not respond in time.
     pub async fn count_leaderless_slots(&self) -> Option<usize> {
         Some(self.routes().await?.iter().filter(|route| route.leader == ShardAddr::NONE).count())
     }
 
     /// Sends a request to one node and waits for its response.
+    ///
+    /// # Errors
+    /// Fails if `node` is not another node of the cluster, if too many requests to it stay in flight, or if the node
+    /// does not respond in time or rejects the request.
     pub async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &impl Rpc) -> Result<T, RpcError> {
-        let remote = self.remote_nodes.get(&node).ok_or_else(|| RpcError::new(format!("no such node as {node}")))?;
+        let remote = self.remote_nodes.get(&node).ok_or_else(|| RpcError::new(format!("unknown node {node}")))?;
         let _permit = timeout(RPC_TIMEOUT, remote.permits[request.class() as usize].acquire())
             .await
-            .map_err(|_| RpcError::new(format!("node {node} is busy")))?;
+            .map_err(|_| RpcError::new(format!("node {node} is busy: too many requests to it are in flight")))?;
         let response = rpc::call(request, &self.rpc_transport, &remote.addr, RPC_TIMEOUT).await;
         response.map_err(|error| RpcError::new(format!("node {node} at {}: {error}", remote.addr)))
     }
 
-    /// Asks all linked nodes at once.
+    /// Sends `request` to all linked nodes concurrently and returns each node's result.
     pub async fn call_linked_nodes<T: DeserializeOwned + Send + 'static>(
         self: &Arc<Self>,
         request: impl Rpc,
@@ -187,18 +212,19 @@ impl Cluster {
         tasks.join_all().await.into_iter().collect()
     }
 
-    /// Where clients reach another node, if it is linked.
+    /// Returns the client addresses of another node, or `None` if the node is not linked or does not respond.
     pub async fn addresses(&self, node: NodeId) -> Option<Addresses> {
         let ProcessInfo { addresses, intranet_tcp_addr, .. } = self.cached_process_info(node).await?;
         Some(Addresses { intranet_tcp_addr, ..addresses })
     }
 
-    /// Where back ends reach this node, or one that is linked.
+    /// Returns the HTTP API address of `node`, which may be this node. Returns `None` if the node is not linked or does
+    /// not respond.
     pub async fn api_addr(&self, node: NodeId) -> Option<String> {
         Some(if node == self.node() { self.api_addr.clone() } else { self.cached_process_info(node).await?.api_addr })
     }
 
-    /// Each process is asked once.
+    /// Returns the process info of a linked node. The info is fetched once per incarnation and then cached.
     async fn cached_process_info(&self, node: NodeId) -> Option<ProcessInfo> {
         let (remote, incarnation) = (self.remote_nodes.get(&node)?, self.link(node)?.incarnation);
         let lookup = async {
@@ -211,23 +237,31 @@ impl Cluster {
         timeout(QUERY_TIMEOUT, lookup).await.ok()?
     }
 
-    /// Only a node that is linked with a majority makes others give way: one that was away may have missed a revision of the settings.
+    /// Returns the [`NodeInfo`] to send to other nodes.
+    ///
+    /// `running` makes a starting node with different settings exit. It is set only while this node is linked to a
+    /// majority, because an isolated node may have missed a revision of the settings.
     pub fn current_info(&self) -> NodeInfo {
         NodeInfo { running: self.no_majority_error().is_none(), ..self.info.clone() }
     }
 
-    /// Shows the charter to a member without a link: it may have missed it, or be a founder that has lost its disk and knows nobody.
+    /// Periodically sends this node's info, which includes the cluster identity, to `node` while its link is down.
+    ///
+    /// The node may have missed the cluster identity, or it may be a bootstrap node that has lost its disk and knows no
+    /// other nodes.
     async fn announce_while_unlinked(self: Arc<Self>, node: NodeId) {
         loop {
             sleep(ANNOUNCE_INTERVAL).await;
             if self.link(node).is_none() {
-                // Its answer changes nothing for a node that runs.
+                // This node is already running, so it has no use for the response.
                 let _ = self.call::<NodeInfo>(node, &ClusterRpc::NodeInfo(Box::new(self.current_info()))).await;
             }
         }
     }
 
-    /// Serves node RPCs until its runtime shuts down. `handle` maps an encoded request to its encoded response.
+    /// Serves node RPCs until the runtime shuts down. `handler` maps an encoded request to its encoded response.
+    ///
+    /// Also starts the tasks that announce this node to unlinked nodes.
     pub async fn serve_rpc<F>(self: Arc<Self>, mut requests: IncomingRpcs, handler: impl Fn(Bytes) -> F)
     where
         F: Future<Output = Bytes> + Send + 'static,

@@ -1,4 +1,7 @@
-//! What other threads hand to a shard: mail, completions, API calls, what peers sent, control. One lock, one wake per batch.
+//! The queue through which other threads send input to a shard.
+//!
+//! It carries shard messages, storage completions, API calls, frames from other nodes and control commands. Pushing a
+//! batch takes the queue's lock once and wakes the shard at most once.
 
 use crate::ready::Notifier;
 use crate::stats::ReactorStats;
@@ -27,107 +30,130 @@ use wukong_api::timeline::TimelineSnapshot;
 use wukong_api::{Completion, Input};
 use wukong_util::sync::lock;
 
-/// API calls waiting to be handed to one shard: beyond it the caller is told that the shard is busy.
+/// Maximum number of API calls queued for one shard. Further calls are rejected with [`Refusal::Busy`].
 pub const CALLS_WAITING_MAX: usize = 1_024;
 
-/// An API call and who waits for its answer.
+/// An API call that is queued for a shard.
 pub struct PendingCall {
+    /// The request to execute.
     pub request: ApiRequest,
+    /// Receives the response. If the receiver is dropped while the call is still queued, the call is skipped.
     pub reply_to: oneshot::Sender<ApiResponse>,
 }
 
-/// Who speaks to receivers for the shards.
+/// Executes the hook calls of all shards, such as calls to webhooks and plugins.
 pub trait HookSink: Send + Sync {
-    /// Takes a shard's call to the outside, whose answer comes to its inbox. The core bounds how many are under way.
+    /// Starts a hook call for `shard`. The result must be pushed to the shard's inbox as [`Control::HookCompleted`].
+    /// The core limits the number of calls in flight.
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>);
 
-    /// Logs what a shard noticed about a receiver.
+    /// Logs a shard's observation about a hook receiver, such as a health change or a dead letter.
     fn log_observation(&self, shard: ShardId, observation: &Observation);
 }
 
-/// As all shards share it.
+/// A [`HookSink`] that is shared by all shards.
 pub type SharedHookSink = Arc<dyn HookSink>;
 
-/// Orders to a reactor.
+/// A command for a shard's reactor.
 pub enum Control {
-    /// Close the listeners and hand `Input::Shutdown` to the machine.
+    /// Closes the listeners and passes `Input::Shutdown` to the state machine.
     Shutdown,
-    /// Leave the loop.
+    /// Exits the event loop at the end of the current turn.
     Exit,
-    /// Hand `Input::DiskSpace` to the machine.
+    /// Passes `Input::DiskSpace` to the state machine.
     DiskSpace {
+        /// `true` if free disk space is low, `false` if there is enough.
         low: bool,
     },
-    /// Hand `Input::Hooks` to the machine.
+    /// Passes a new hook configuration to the state machine as `Input::Hooks`.
     Hooks(Box<HookConfig>),
-    /// Hand `Input::Limits` to the machine.
+    /// Passes new limits to the state machine as `Input::Limits`.
     Limits(ShardLimits),
-    /// Hand `Input::HookCompleted` to the machine.
+    /// Passes the result of a hook call to the state machine as `Input::HookCompleted`.
     HookCompleted(HookId, HookResult),
+    /// Requests a snapshot of the shard's metrics.
     Metrics(oneshot::Sender<ShardMetrics>),
-    /// The trail from this position on.
+    /// Requests the shard's timeline, starting at the given position.
     Timeline(u64, oneshot::Sender<Option<TimelineSnapshot>>),
-    /// How the slots do that it leads.
+    /// Requests a status report for each slot that the shard leads.
     SlotReports(oneshot::Sender<Vec<SlotReport>>),
-    /// Who leads each slot.
+    /// Requests the route to each slot's leader, indexed by slot.
     Routes(oneshot::Sender<Vec<Route>>),
-    /// How the cluster's slot stands.
+    /// Requests the state of the cluster slot.
     ClusterReport(oneshot::Sender<Option<ClusterReport>>),
-    /// Who is connected, a page at a time: from this place on.
+    /// Requests one page of authenticated connections, starting at the given index of the connection table.
     Connections(usize, oneshot::Sender<ConnPage>),
 }
 
-/// Places looked at for one page.
+/// Number of connection table entries that are scanned for one [`ConnPage`].
 pub const CONNS_PER_PAGE: usize = 1_024;
 
-/// Connections of one reactor, in the order of their places.
+/// One page of a reactor's authenticated connections.
 #[derive(Clone, Debug, Default)]
 pub struct ConnPage {
+    /// The connections, in table order. May be empty even if more pages follow.
     pub rows: Vec<ConnInfo>,
-    /// Where to go on; `None`: that was all.
+    /// The table index at which the next page starts. `None` on the last page.
     pub next: Option<usize>,
 }
 
-/// What is shown of an authenticated connection.
+/// Information about an authenticated connection, as shown to operators.
 #[derive(Clone, Debug)]
 pub struct ConnInfo {
+    /// The connection's id within its shard.
     pub id: ConnId,
+    /// The client's address. Behind a trusted proxy, this is the address that the proxy reported.
     pub peer: SocketAddr,
+    /// Time since the connection was opened.
     pub uptime: Duration,
+    /// Time since the client was last active.
     pub idle: Duration,
+    /// The state machine's statistics for the connection.
     pub stats: ConnStats,
 }
 
-/// Everything metrics show of one shard.
+/// A snapshot of all metrics of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct ShardMetrics {
+    /// The metrics of the state machine.
     pub state_machine: MetricsSnapshot,
+    /// The counters of the event loop and its sockets.
     pub reactor: ReactorStats,
+    /// Number of times that a shard message woke this shard.
     pub wakes_by_other_shards: u64,
+    /// Number of shard messages in the inbox.
     pub shard_msgs_waiting: u64,
+    /// Number of API calls that have not been passed to the state machine yet.
     pub calls_waiting: u64,
+    /// Total size in bytes of the frames from other nodes in the inbox.
     pub peer_bytes_waiting: u64,
 }
 
-/// What arrived, in the order of each sender.
+/// The inputs queued in an [`Inbox`]. Each list preserves the order in which a sender pushed its items.
 #[derive(Default)]
 pub(crate) struct InboxBatch {
     pub shard_msgs: Vec<(ShardId, ShardMsg)>,
     pub completions: Vec<(OpId, Completion)>,
     pub calls: VecDeque<PendingCall>,
-    /// Links that went up or down, and frames, in the order in which the links saw them.
+    /// `PeerUp`, `PeerFrame` and `PeerDown` inputs, in the order in which the links produced them.
     pub peer_inputs: Vec<Input>,
     pub control: Vec<Control>,
 }
 
-/// The inbox of one shard. Mail is bounded by the credits of the core, completions by what the shard started,
-/// calls by [`CALLS_WAITING_MAX`], frames of peers by the credits that the shard gave them; should a peer not keep to them,
-/// its streams are not read while more waits than `PeerLimits::inbox_bytes`.
+/// The input queue of one shard.
+///
+/// Its size is bounded as follows:
+///
+/// - Shard messages are limited by the core's credits.
+/// - Completions are limited by the number of storage operations that the shard has started.
+/// - API calls are limited by [`CALLS_WAITING_MAX`].
+/// - Frames from other nodes are limited by the credits that the shard has granted. As a safeguard against a peer that
+///   ignores its credits, streams are not read while more than `PeerLimits::inbox_bytes` are queued.
 #[derive(Default)]
 pub struct Inbox {
     pending: Mutex<InboxBatch>,
     notifier: Notifier,
-    /// The thread that the shard has to itself.
+    /// The shard's dedicated thread, if it has one.
     shard_thread: OnceLock<Thread>,
     calls_waiting: AtomicUsize,
     shard_msgs_waiting: AtomicUsize,
@@ -136,13 +162,14 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Whom to wake, beside the shard's task, which may have put its thread to sleep.
+    /// Registers the thread to unpark when input arrives. Waking the shard's task is not enough, because the task may
+    /// have parked its thread to batch reads.
     pub(crate) fn set_shard_thread(&self, thread: Thread) {
-        // A reactor has one inbox, and this is called once.
+        // Cannot fail: a reactor has one inbox and calls this function once.
         let _ = self.shard_thread.set(thread);
     }
 
-    /// True when this call was the one that woke the shard.
+    /// Wakes the shard. Returns `false` if a wake-up was already pending.
     #[inline]
     fn notify(&self) -> bool {
         let woke = self.notifier.notify();
@@ -152,7 +179,7 @@ impl Inbox {
         woke
     }
 
-    /// Takes all of `mail`, in order.
+    /// Moves all of `msgs` into the inbox, preserving their order.
     #[inline]
     pub fn push_shard_msgs(&self, from: ShardId, msgs: &mut Vec<ShardMsg>) {
         if msgs.is_empty() {
@@ -165,14 +192,16 @@ impl Inbox {
         }
     }
 
-    /// Takes all of `done`, in order. For the storage threads: one call per shard and batch.
+    /// Queues storage completions in order. The storage threads call this once per shard and batch.
     pub fn push_completions(&self, completions: impl IntoIterator<Item = (OpId, Completion)>) {
         lock(&self.pending).completions.extend(completions);
         self.notify();
     }
 
+    /// Queues an API call.
+    ///
     /// # Errors
-    /// Too many calls wait: busy.
+    /// Returns [`Refusal::Busy`] if [`CALLS_WAITING_MAX`] calls are already queued.
     pub fn push_call(&self, call: PendingCall) -> Result<(), Refusal> {
         if self.calls_waiting.fetch_add(1, Ordering::AcqRel) >= CALLS_WAITING_MAX {
             self.calls_waiting.fetch_sub(1, Ordering::AcqRel);
@@ -183,19 +212,19 @@ impl Inbox {
         Ok(())
     }
 
-    /// A link is open; its frames follow.
+    /// Reports that the link to `peer` is up. Must be called before the link's first frame is pushed.
     pub fn push_peer_up(&self, peer: PeerProcess) {
         lock(&self.pending).peer_inputs.push(Input::PeerUp { peer });
         self.notify();
     }
 
-    /// A link is closed; no frame of it follows.
+    /// Reports that the link to `node` is down. No frames of that link may be pushed afterwards.
     pub fn push_peer_down(&self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
         lock(&self.pending).peer_inputs.push(Input::PeerDown { node, incarnation, end });
         self.notify();
     }
 
-    /// Frames of an open link, in order.
+    /// Queues frames that were received on a link, preserving their order.
     pub fn push_peer_frames(&self, node: NodeId, incarnation: Incarnation, frames: Vec<Bytes>) {
         if frames.is_empty() {
             return;
@@ -206,18 +235,19 @@ impl Inbox {
         self.notify();
     }
 
-    /// Bytes of frames that the shard has not taken yet.
+    /// Returns the total size in bytes of the frames that the shard has not taken yet.
     #[must_use]
     pub fn peer_bytes_waiting(&self) -> usize {
         self.peer_bytes_waiting.load(Ordering::Relaxed)
     }
 
+    /// Queues a command for the reactor. Commands are never rejected.
     pub fn push_control(&self, control: Control) {
         lock(&self.pending).control.push(control);
         self.notify();
     }
 
-    /// What the links brought, for tests without a reactor.
+    /// Takes the queued link events and frames. Used by tests that run without a reactor.
     #[cfg(test)]
     pub(crate) fn take_peer_inputs(&self) -> Vec<Input> {
         let mut batch = InboxBatch::default();
@@ -225,7 +255,7 @@ impl Inbox {
         batch.peer_inputs
     }
 
-    /// What the store completed, for tests without a reactor.
+    /// Takes the queued storage completions. Used by tests that run without a reactor.
     #[cfg(madsim)]
     pub fn take_completions(&self) -> Vec<(OpId, Completion)> {
         let mut batch = InboxBatch::default();
@@ -238,7 +268,8 @@ impl Inbox {
         self.notifier.register_waker(waker);
     }
 
-    /// Moves what arrived into `into`. Calls are appended, all else of `into` must be empty.
+    /// Moves all queued inputs into `batch`. Calls are appended to `batch.calls`. The other lists of `batch` must be
+    /// empty.
     #[inline]
     pub(crate) fn take_into(&self, batch: &mut InboxBatch) {
         debug_assert!(batch.shard_msgs.is_empty() && batch.completions.is_empty() && batch.control.is_empty());
@@ -261,7 +292,7 @@ impl Inbox {
         self.peer_bytes_waiting.fetch_sub(frame_sizes.sum(), Ordering::Relaxed);
     }
 
-    /// A call left the queue for the machine.
+    /// Records that the reactor has dequeued an API call, which frees capacity for another one.
     #[inline]
     pub(crate) fn on_call_dequeued(&self) {
         self.calls_waiting.fetch_sub(1, Ordering::AcqRel);

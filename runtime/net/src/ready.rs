@@ -1,11 +1,15 @@
-//! Which sockets have something to do: wakers that put a key on a list and wake the reactor's one task.
+//! Tracks which sockets of a reactor are ready for I/O.
+//!
+//! A reactor is a single task. Each socket has a waker that adds the socket's key to a shared list and then wakes that
+//! task.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use wukong_util::sync::lock;
 
-/// Rings at most once until the reactor looks. Anyone may ring, from any thread.
+/// Wakes the reactor's task from any thread. Notifications are coalesced until the reactor calls
+/// [`Self::take_notified`].
 #[derive(Debug, Default)]
 pub struct Notifier {
     notified: AtomicBool,
@@ -13,7 +17,7 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// True when this call was the one that woke the reactor.
+    /// Wakes the reactor. Returns `false`, and does nothing, if a notification is already pending.
     #[inline]
     pub fn notify(&self) -> bool {
         if self.notified.swap(true, Ordering::AcqRel) {
@@ -25,13 +29,14 @@ impl Notifier {
         true
     }
 
-    /// Whether it rang since the last call.
+    /// Clears the pending notification and returns whether there was one.
     #[inline]
     pub fn take_notified(&self) -> bool {
         self.notified.swap(false, Ordering::AcqRel)
     }
 
-    /// Whom to wake; called by the reactor before it looks.
+    /// Sets the waker of the reactor's task. The reactor must call this before [`Self::take_notified`], so that it
+    /// misses no notification.
     #[inline]
     pub fn register_waker(&self, waker: &Waker) {
         let mut registered = lock(&self.waker);
@@ -41,7 +46,7 @@ impl Notifier {
     }
 }
 
-/// The keys whose wakers fired since the reactor last looked, each once.
+/// The keys whose wakers have fired since the reactor last took the list. Each key appears at most once.
 #[derive(Debug, Default)]
 pub struct ReadyList {
     keys: Mutex<Vec<u32>>,
@@ -49,12 +54,13 @@ pub struct ReadyList {
 }
 
 impl ReadyList {
+    /// Sets the waker to wake when a key is added.
     #[inline]
     pub fn register_waker(&self, waker: &Waker) {
         self.notifier.register_waker(waker);
     }
 
-    /// Moves the ready keys into `into`, which must be empty.
+    /// Moves the ready keys into `out`, which must be empty.
     #[inline]
     pub fn take_into(&self, out: &mut Vec<u32>) {
         debug_assert!(out.is_empty());
@@ -64,28 +70,29 @@ impl ReadyList {
     }
 }
 
-/// The waker of one socket.
+/// The waker of one socket. Waking it adds the socket's key to a [`ReadyList`].
 #[derive(Debug)]
 pub struct KeyWaker {
     key: u32,
-    /// Already on the list.
+    /// Whether the key has been added to the list since the last `rearm`.
     queued: AtomicBool,
     list: Arc<ReadyList>,
 }
 
 impl KeyWaker {
+    /// Creates a waker that adds `key` to `list`.
     #[must_use]
     pub fn new(key: u32, list: &Arc<ReadyList>) -> Arc<Self> {
         Arc::new(Self { key, queued: AtomicBool::new(false), list: list.clone() })
     }
 
-    /// The reactor looks at this socket now: a later wake puts it on the list again.
+    /// Allows the next wake to add the key to the list again. The reactor calls this just before it polls the socket.
     #[inline]
     pub fn rearm(&self) {
         self.queued.store(false, Ordering::Release);
     }
 
-    /// Puts the key on the list.
+    /// Adds the key to the list and wakes the reactor, unless the key was already added since the last [`Self::rearm`].
     #[inline]
     pub fn mark_ready(&self) {
         if !self.queued.swap(true, Ordering::AcqRel) {

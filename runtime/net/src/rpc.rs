@@ -39,23 +39,27 @@ pub struct RpcError {
 }
 
 impl RpcError {
+    /// Creates an error with the given message.
     pub fn new(msg: impl Into<String>) -> Self {
         Self { msg: msg.into() }
     }
 }
 
-/// Bytes in an enquiry or its answer.
+/// Binary data in a node RPC request or response, serialized as a base64 string.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Base64Bytes(String);
 
 impl Base64Bytes {
-    pub const DECODE_ERROR: &str = "what another node sent is not understood; do the versions differ?";
+    /// The error message for data from another node that cannot be decoded.
+    pub const DECODE_ERROR: &str = "cannot decode data from another node; check that all nodes run the same version";
 
+    /// Encodes `bytes` as standard base64 with padding.
     #[must_use]
     pub fn encode(bytes: &[u8]) -> Self {
         Self(STANDARD.encode(bytes))
     }
 
+    /// Returns the decoded bytes, or `None` if the string is not valid base64.
     #[must_use]
     pub fn decode(&self) -> Option<Vec<u8>> {
         STANDARD.decode(&self.0).ok()
@@ -73,20 +77,23 @@ pub async fn call<T: DeserializeOwned>(
     timeout: Duration,
 ) -> Result<T, RpcTransportError> {
     let invalid = |e: serde_json::Error| {
-        RpcTransportError::Failed(format!("it is not understood ({e}); do the versions differ?"))
+        RpcTransportError::Failed(format!("invalid node RPC message ({e}); check that all nodes run the same version"))
     };
     let response = transport.call(addr, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
     serde_json::from_slice::<Result<T, String>>(&response).map_err(invalid)?.map_err(RpcTransportError::Failed)
 }
 
-/// Decodes a request. `None`: it is malformed or is not a variant of `R`.
+/// Decodes a request. Returns `None` if the request is malformed or is not a variant of `R`.
 #[must_use]
 pub fn decode<R: Rpc + DeserializeOwned>(request: &[u8]) -> Option<R> {
     serde_json::from_slice(request).ok()
 }
 
-/// Encodes a response. One that exceeds the frame limit is replaced by an error.
+/// Encodes a response. A response that exceeds the frame limit is replaced by an error.
 pub fn encode_response<T: Serialize>(response: Result<T, String>) -> Bytes {
     let bytes = serde_json::to_vec(&response).ok().filter(|bytes| bytes.len() <= FRAME_MAX);
-    bytes.map_or(Bytes::from_static(br#"{"Err":"the answer is too long; ask for less, or at that node"}"#), Bytes::from)
+    bytes.map_or(
+        Bytes::from_static(br#"{"Err":"the response is too large; request less data, or query that node directly"}"#),
+        Bytes::from,
+    )
 }

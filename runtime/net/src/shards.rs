@@ -8,28 +8,33 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::ConnRef;
 use wukong_api::state_machine::LifecycleState;
 
-/// What the edge needs of the node. A trait, so that routes are tested without one.
+/// The interface through which the HTTP layer reaches the shards. It is a trait so that routes can be tested without a
+/// running node.
 pub trait ShardApi: Send + Sync {
-    /// Hands a call to the shard that owns its key.
+    /// Queues a call at the shard that owns its key, and returns the receiver for the response.
     ///
     /// # Errors
-    /// The shard has too many calls waiting.
+    /// Returns [`Refusal::Busy`] if the shard has too many queued calls.
     fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal>;
 
-    /// Why the node does not serve, if so.
+    /// Returns the reason why the node is not ready, or `None` if it is ready.
     fn not_ready_reason(&self) -> Option<String>;
 
-    /// Asks every shard for its figures.
+    /// Requests the metrics of every shard. Returns one receiver per shard, in shard order.
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>>;
 
-    /// Asks a shard who is connected, from this place on. `None`: there is no such shard.
+    /// Requests one page of a shard's connections, starting at table index `from`. Returns `None` if the shard does not
+    /// exist.
     fn request_connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>>;
 }
 
-/// The shards of this node.
+/// The [`ShardApi`] implementation for the shards of a running node.
 pub struct Shards {
+    /// Number of slots that keys are hashed to.
     pub slots: u16,
+    /// The inbox of each shard, indexed by shard id.
     pub inboxes: Vec<Arc<Inbox>>,
+    /// The lifecycle state of each shard, indexed by shard id.
     pub states: Vec<watch::Receiver<LifecycleState>>,
 }
 
@@ -49,7 +54,10 @@ impl ShardApi for Shards {
         }
         let not_ready = states().filter(|s| !s.ready).count();
         (not_ready > 0).then(|| {
-            format!("{not_ready} of {} shards are still loading, or reach no majority of the nodes", self.states.len())
+            format!(
+                "{not_ready} of {} shards are still loading or cannot reach a majority of the nodes",
+                self.states.len()
+            )
         })
     }
 
@@ -69,36 +77,41 @@ impl ShardApi for Shards {
     }
 }
 
-/// The lowest bits of [`connection_id`].
+/// Number of low bits of a [`connection_id`] that hold the shard id.
 pub const SHARD_BITS: u32 = 4;
 
-/// The number by which back ends know a connection. No two that are open have the same, also in a cluster.
+/// Returns the id by which backends refer to a connection. It is unique among the open connections of the whole
+/// cluster.
 #[inline]
 #[must_use]
 pub fn connection_id(conn: ConnRef) -> u64 {
     conn.id.0 << SHARD_BITS | u64::from(conn.shard.id().0)
 }
 
-/// A refusal in the words of the API.
+/// Returns the error message that the API reports for `refusal`.
 #[must_use]
 pub fn refusal_text(refusal: Refusal) -> String {
     match refusal {
         Refusal::Invalid(error) => error.to_string(),
         Refusal::Timeout => {
-            "no answer within 10 s, or the node that had the call was lost; whether it was done is unknown, ask again"
+            "no response within 10 s, or the node that handled the call was lost; the outcome is unknown, try again"
                 .to_owned()
         }
         Refusal::Busy => "the server is busy or still starting; try again in a moment".to_owned(),
         Refusal::Store(fault) => fault.to_string(),
-        Refusal::StreamClosed => "stream closed: nothing is added to an event_key behind its end".to_owned(),
+        Refusal::StreamClosed => "stream closed: this event_key has ended and accepts no more events".to_owned(),
         Refusal::StreamLost => {
-            "what the deltas of this event_key added up to is lost (a restart, or 10 min without one): \
-            send stream.snapshot with all of it, then go on; or end it with payload.snapshot"
+            "the accumulated deltas of this event_key were lost (after a restart, or 10 min without a delta): \
+             send stream.snapshot with the full content and then continue, or end the stream with payload.snapshot"
                 .to_owned()
         }
         Refusal::StreamFull => {
-            "no room: a message holds 512 KiB in 64 event_keys at most, and the server has many at once".to_owned()
+            "stream limit reached: a message can hold at most 512 KiB in 64 event_keys, and the server also limits \
+             the number and total size of open streams"
+                .to_owned()
         }
-        Refusal::Reason(reason) => reason.name().map_or_else(|| format!("refused: reason {reason}"), str::to_owned),
+        Refusal::Reason(reason) => {
+            reason.name().map_or_else(|| format!("rejected with reason code {reason}"), str::to_owned)
+        }
     }
 }

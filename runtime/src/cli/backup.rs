@@ -165,7 +165,9 @@ fn list(repository: &Repository) -> Result<(), String> {
         Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error}),
     };
     let rows = repository.backup_names()?.into_iter().map(row).collect();
-    print_line(format_table(&rows, "name messages size version error").as_deref().unwrap_or("The repository has no backups."));
+    print_line(
+        format_table(&rows, "name messages size version error").as_deref().unwrap_or("The repository has no backups."),
+    );
     Ok(())
 }
 

@@ -64,14 +64,18 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
     text += &console_line(config, addrs.console);
     let advertised = &node.addresses;
     let wss = if advertised.wss_addr.is_empty() { String::new() } else { format!(", {}", advertised.wss_addr) };
-    let _ = writeln!(text, "Advertised  addresses that clients get from GET /route: {}, {}{wss}", advertised.tcp_addr, advertised.ws_addr);
+    let _ = writeln!(
+        text,
+        "Advertised  addresses that clients get from GET /route: {}, {}{wss}",
+        advertised.tcp_addr, advertised.ws_addr
+    );
     if let Some(page) = addrs.demo {
         let _ = writeln!(text, "Chat page   {}://{page}", config.tls.scheme(wukong_net::tls::HttpPort::Demo));
     } else if config.demo.is_some() {
         let default_addr = wukong_http::demo::DEFAULT_ADDR;
         let _ = writeln!(
             text,
-            "Note        the chat page is disabled because {default_addr} is in use. Set --demo-addr to another address."
+            "Note        there is no chat page because {default_addr} is in use. Set --demo-addr to another address."
         );
     }
     if let Some(listen) = addrs.peers {
@@ -183,8 +187,11 @@ pub fn print_self_check(config: &NodeConfig, files_limit: Option<u64>, budget: F
     }
     if files_limit.is_some_and(|n| n < OPEN_FILES_RECOMMENDED) {
         warn(&format!(
-            "few files may be open, so there is room for few clients. Raise the hard limit: ulimit -Hn {OPEN_FILES_FALLBACK}, \
-             LimitNOFILE={OPEN_FILES_FALLBACK} in a systemd unit, or --ulimit nofile={OPEN_FILES_FALLBACK} for a container."
+            "the open file limit is low, so this node can serve at most {} clients. To serve more,\n\
+             \x20           raise the hard limit: `ulimit -Hn {OPEN_FILES_FALLBACK}` in a shell, \
+             LimitNOFILE={OPEN_FILES_FALLBACK} in systemd,\n\
+             \x20           or --ulimit nofile={OPEN_FILES_FALLBACK} in Docker.",
+            budget.clients
         ));
     }
 }
@@ -222,8 +229,10 @@ pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) 
     if token_auth {
         extra_flags += " --token TOKEN";
     }
-    let page =
-        addrs.demo.map(|addr| format!("Open the chat page in a browser:\n\n    http://{}/\n\n", local_addr(addr))).unwrap_or_default();
+    let page = addrs
+        .demo
+        .map(|addr| format!("Open the chat page in a browser:\n\n    http://{}/\n\n", local_addr(addr)))
+        .unwrap_or_default();
     print_line(&format!(
         "\nReady after {:.2} s.\n\n{page}\
          Chat from two other terminals:\n\n    \

@@ -81,7 +81,7 @@ fn remedies(report: &CheckReport) -> impl Iterator<Item = String> {
         )
     });
     let summary = format!(
-        "{} problem(s) found. The server can start with this data: it serves the readable rows and never a corrupt one.",
+        "{} problem(s) found. The server can start with this data: it serves only rows that pass their checks.",
         report.problem_count
     );
     let advice = format!(

@@ -50,193 +50,242 @@ pub const HTTP_PORT: u16 = 5001;
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct RunArgs {
-    /// YAML file with settings [default: ./wukongim.yaml, if it is there]
-    #[arg(long, env = "WK_CONFIG", value_name = "FILE")]
+    /// YAML configuration file. [default: ./wukongim.yaml, if it exists]
+    #[arg(long, env = "WK_CONFIG", value_name = "FILE", help_heading = GENERAL)]
     config: Option<PathBuf>,
 
-    /// Go on without the file if it is not there
-    #[arg(short = 'i', long, alias = "ignoreMissingConfig", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
-          action = clap::ArgAction::Set)]
+    /// Continue without the configuration file if it does not exist.
+    #[arg(short = 'i', long, alias = "ignoreMissingConfig", value_name = "BOOL", num_args = 0..=1,
+          require_equals = true, default_value = "false", default_missing_value = "true", hide_default_value = true,
+          hide_possible_values = true, action = clap::ArgAction::Set, help_heading = GENERAL)]
     ignore_missing_config: bool,
 
-    /// Where all data is kept; made if it is not there [default: ./wukongim-data]
-    #[arg(long, env = "WK_DATADIR", value_name = "DIR")]
+    /// Directory for all data. It is created if it does not exist. [default: ./wukongim-data]
+    #[arg(long, env = "WK_DATADIR", value_name = "DIR", help_heading = GENERAL)]
     data_dir: Option<PathBuf>,
 
-    /// Base of the data directory, as the reference has it: data goes to DIR/data
+    /// Base directory, as in upstream WuKongIM. Data is stored in DIR/data.
     #[arg(long, env = "WK_ROOTDIR", value_name = "DIR", hide = true)]
     root_dir: Option<PathBuf>,
 
-    /// Number of this node, a part of every message id; fixed at the first start
-    #[arg(long, env = "WK_CLUSTER_NODEID", value_name = "1..1023", default_value_t = 1001,
-          value_parser = clap::value_parser!(u16).range(1..=1023))]
-    node_id: u16,
-
-    /// Where clients connect over TCP (port 0: any free one)
-    #[arg(long, env = "WK_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5100", value_parser = parse_address)]
-    tcp_addr: SocketAddr,
-
-    /// Where clients connect over WebSocket
-    #[arg(long, env = "WK_WSADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5200", value_parser = parse_address)]
-    ws_addr: SocketAddr,
-
-    /// Where the HTTP API listens. It is for your back end, never for clients: without --manager-token whoever reaches it
-    /// may do everything [default: 127.0.0.1:5001, or 0.0.0.0:5001 with --manager-token]
-    #[arg(long, env = "WK_HTTPADDR", value_name = "HOST:PORT", value_parser = parse_address)]
-    http_addr: Option<SocketAddr>,
-
-    /// Address or name that clients reach this machine by, for GET /route [default: the address of the LAN]
-    #[arg(long, env = "WK_EXTERNAL_IP", value_name = "HOST")]
-    external_ip: Option<String>,
-
-    /// What GET /route gives for TCP, if not external-ip and the port
-    #[arg(long, env = "WK_EXTERNAL_TCPADDR", value_name = "HOST:PORT")]
-    external_tcp_addr: Option<String>,
-
-    /// What GET /route gives for WebSocket
-    #[arg(long, env = "WK_EXTERNAL_WSADDR", value_name = "ws://HOST:PORT")]
-    external_ws_addr: Option<String>,
-
-    /// What GET /route gives for WebSocket over TLS, if not external-ip and the port of --wss-addr
-    #[arg(long, env = "WK_EXTERNAL_WSSADDR", value_name = "wss://HOST:PORT")]
-    external_wss_addr: Option<String>,
-
-    /// What GET /route?intranet=1 gives for TCP
-    #[arg(long, env = "WK_INTRANET_TCPADDR", value_name = "HOST:PORT")]
-    intranet_tcp_addr: Option<String>,
-
-    /// Admit only devices whose token was registered with POST /user/token
-    #[arg(long, env = "WK_TOKENAUTHON", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true,
-          value_parser = BoolishValueParser::new())]
-    token_auth: bool,
-
-    /// Ask the receiver's allow list for messages from one person to another only if this is false
-    #[arg(long = "whitelist-off-of-person", env = "WK_WHITELISTOFFOFPERSON", value_name = "BOOL", num_args = 0..=1,
-          require_equals = true, default_value = "true", default_missing_value = "true",
-          value_parser = BoolishValueParser::new())]
-    person_whitelist_off: bool,
-
-    /// Answer POST /message/sync with nothing
-    #[arg(long, env = "WK_DISABLECMDMESSAGESYNC", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true,
-          value_parser = BoolishValueParser::new())]
-    disable_cmd_message_sync: bool,
-
-    /// Keep an index of all messages, so that back ends can search in those of a user
-    #[arg(long, env = "WK_SEARCH_ON", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true,
-          value_parser = BoolishValueParser::new())]
-    search: bool,
-
-    /// The uid that logs in with the manager token
-    #[arg(long, env = "WK_MANAGERUID", value_name = "UID", default_value = MANAGER_UID, value_parser = parse_uid)]
-    manager_uid: String,
-
-    /// Secret that every HTTP request must carry in the header `token` (the health probes excepted), and the manager uid
-    /// when it connects
-    #[arg(long, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true)]
-    manager_token: Option<String>,
-
-    #[command(flatten)]
-    manager: ManagerArgs,
-
-    /// Web pages that may use the HTTP API while there is no manager token, like https://chat.example.com; once for each. When there
-    /// is any, no other page may open a WebSocket
-    #[arg(long, env = "WK_ALLOWEDORIGINS", value_name = "ORIGIN", value_delimiter = ',')]
-    allowed_origins: Vec<Origin>,
-
-    /// Names by which the HTTP API may be called while there is no manager token, beside addresses, names without a dot and those of
-    /// external-*; once for each
-    #[arg(long, env = "WK_ALLOWEDHOSTS", value_name = "NAME", value_delimiter = ',')]
-    allowed_hosts: Vec<Host>,
-
-    /// Proxies that are believed when they name a client's address, like 10.0.0.0/8; once for each [default: this machine and private
-    /// networks]
-    #[arg(long, env = "WK_TRUSTEDPROXIES", value_name = "SUBNET", value_delimiter = ',')]
-    trusted_proxies: Vec<Subnet>,
-
-    /// Threads that serve clients, each with a share of the users and channels
-    /// [default: one per processor, one fewer below four processors]
-    #[arg(long, env = "WK_SHARDS", value_name = "1..16", value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARDS_MAX)))]
+    /// Number of shards. Each shard is a thread that serves a part of the users and channels. [default: one per CPU;
+    /// one fewer with less than 4 CPUs]
+    #[arg(long, env = "WK_SHARDS", value_name = "1..16",
+          value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARDS_MAX)), help_heading = GENERAL)]
     shards: Option<u8>,
 
-    /// A node of the cluster; once for each, and the same list at all of them. The lowest id founds the cluster when all are there
-    #[arg(long = "peer", env = "WK_CLUSTER_INITNODES", value_name = "ID=HOST:PORT", value_delimiter = ' ', value_parser = parse_peer)]
+    /// Log level (error, warn, info, debug or trace), optionally per module, such as info,wukong_http=debug.
+    /// [default: info]
+    #[arg(long, env = "WK_LOG", value_name = "FILTER", value_parser = parse_log_spec, help_heading = GENERAL)]
+    log: Option<String>,
+
+    /// Log level in upstream's numbering: 0 and 2 info, 1 debug, 3 warn, 4 error.
+    #[arg(long, env = "WK_LOGGER_LEVEL", value_name = "0..4", default_value_t = 0, hide = true,
+          value_parser = clap::value_parser!(u8).range(0..=4))]
+    log_level: u8,
+
+    /// When the server is ready, write its addresses and PID to this file as JSON.
+    #[arg(long, env = "WK_READY_FILE", value_name = "FILE", help_heading = GENERAL)]
+    pub ready_file: Option<PathBuf>,
+
+    /// Listen address for TCP clients. Port 0 selects a free port.
+    #[arg(long, env = "WK_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5100", value_parser = parse_address,
+          help_heading = LISTENERS)]
+    tcp_addr: SocketAddr,
+
+    /// Listen address for WebSocket clients.
+    #[arg(long, env = "WK_WSADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5200",
+          value_parser = parse_address, help_heading = LISTENERS)]
+    ws_addr: SocketAddr,
+
+    /// Listen address of the HTTP API. The API is for your backend, not for clients: without --manager-token, anyone
+    /// who can reach it has full access. [default: 127.0.0.1:5001, or 0.0.0.0:5001 with --manager-token]
+    #[arg(long, env = "WK_HTTPADDR", value_name = "HOST:PORT", value_parser = parse_address, help_heading = LISTENERS)]
+    http_addr: Option<SocketAddr>,
+
+    /// IP address or host name at which clients reach this node. GET /route returns it. [default: the LAN address of
+    /// this host]
+    #[arg(long, env = "WK_EXTERNAL_IP", value_name = "HOST", help_heading = ADVERTISED)]
+    external_ip: Option<String>,
+
+    /// TCP address that GET /route returns. [default: --external-ip and the port of --tcp-addr]
+    #[arg(long, env = "WK_EXTERNAL_TCPADDR", value_name = "HOST:PORT", help_heading = ADVERTISED)]
+    external_tcp_addr: Option<String>,
+
+    /// WebSocket URL that GET /route returns. [default: --external-ip and the port of --ws-addr]
+    #[arg(long, env = "WK_EXTERNAL_WSADDR", value_name = "ws://HOST:PORT", help_heading = ADVERTISED)]
+    external_ws_addr: Option<String>,
+
+    /// Secure WebSocket URL that GET /route returns. [default: --external-ip and the port of --wss-addr]
+    #[arg(long, env = "WK_EXTERNAL_WSSADDR", value_name = "wss://HOST:PORT", help_heading = ADVERTISED)]
+    external_wss_addr: Option<String>,
+
+    /// TCP address that GET /route?intranet=1 returns.
+    #[arg(long, env = "WK_INTRANET_TCPADDR", value_name = "HOST:PORT", help_heading = ADVERTISED)]
+    intranet_tcp_addr: Option<String>,
+
+    /// Require clients to log in with a token that was registered with POST /user/token. Without this, any client can
+    /// log in as any user.
+    #[arg(long, env = "WK_TOKENAUTHON", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          value_parser = BoolishValueParser::new(), help_heading = ACCESS)]
+    token_auth: bool,
+
+    /// Secret that HTTP API requests must send in the `token` header, except for health probes. It is also the login
+    /// token of --manager-uid.
+    #[arg(long, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true, help_heading = ACCESS)]
+    manager_token: Option<String>,
+
+    /// The uid that logs in with the manager token.
+    #[arg(long, env = "WK_MANAGERUID", value_name = "UID", default_value = MANAGER_UID, value_parser = parse_uid,
+          help_heading = ACCESS)]
+    manager_uid: String,
+
+    /// Origin of a web page that may call the HTTP API when no manager token is set, such as
+    /// `https://chat.example.com`. If any origin is listed, pages from other origins cannot open a WebSocket.
+    /// Repeatable.
+    #[arg(long, env = "WK_ALLOWEDORIGINS", value_name = "ORIGIN", value_delimiter = ',', help_heading = ACCESS)]
+    allowed_origins: Vec<Origin>,
+
+    /// Additional host name under which the HTTP API may be called when no manager token is set. IP addresses, names
+    /// without a dot and the --external-* names are always allowed. Repeatable.
+    #[arg(long, env = "WK_ALLOWEDHOSTS", value_name = "NAME", value_delimiter = ',', help_heading = ACCESS)]
+    allowed_hosts: Vec<Host>,
+
+    /// Subnet of proxies that are trusted to report a client's IP address, such as 10.0.0.0/8. Repeatable.
+    /// [default: this host and private networks]
+    #[arg(long, env = "WK_TRUSTEDPROXIES", value_name = "SUBNET", value_delimiter = ',', help_heading = ACCESS)]
+    trusted_proxies: Vec<Subnet>,
+
+    /// ID of this node. It is part of every message ID and cannot change after the first start.
+    #[arg(long, env = "WK_CLUSTER_NODEID", value_name = "1..1023", default_value_t = 1001,
+          value_parser = clap::value_parser!(u16).range(1..=1023), help_heading = CLUSTER)]
+    node_id: u16,
+
+    /// ID and peer address of a cluster node. Repeat it for each node, and give all nodes the same list. The node with
+    /// the lowest ID bootstraps the cluster when all nodes are running.
+    #[arg(long = "peer", env = "WK_CLUSTER_INITNODES", value_name = "ID=HOST:PORT", value_delimiter = ' ',
+          value_parser = parse_peer, help_heading = CLUSTER)]
     peers: Vec<PeerArg>,
 
-    /// Without a list: found a cluster of so many nodes, this one included. The others are started with --join
-    #[arg(long, env = "WK_CLUSTER_NODES", value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..))]
+    /// Bootstrap a cluster with this many nodes, including this one. Start the other nodes with --join. This is an
+    /// alternative to --peer.
+    #[arg(long, env = "WK_CLUSTER_NODES", value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..),
+          help_heading = CLUSTER)]
     nodes: Option<u8>,
 
-    /// Without a list: take part in the cluster that the node at this address founds
-    #[arg(long = "join", alias = "seed", env = "WK_CLUSTER_SEED", value_name = "HOST:PORT", value_delimiter = ' ', value_parser = parse_seed)]
+    /// Join the cluster that the node at this address bootstraps with --nodes. This is an alternative to --peer.
+    #[arg(long = "join", alias = "seed", env = "WK_CLUSTER_SEED", value_name = "HOST:PORT", value_delimiter = ' ',
+          value_parser = parse_seed, help_heading = CLUSTER)]
     seeds: Vec<SeedArg>,
 
-    /// Where the other nodes reach this one [default: its entry in the list, or the address of the LAN and the port of --peer-listen]
-    #[arg(long, env = "WK_CLUSTER_SERVERADDR", value_name = "HOST:PORT", value_parser = parse_peer_addr)]
-    peer_addr: Option<String>,
-
-    /// Where the other nodes connect. Keep it inside a private network: without --cluster-cert-file what nodes say to each other is not encrypted
-    #[arg(long, env = "WK_CLUSTER_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:11110", value_parser = parse_address)]
-    peer_listen: SocketAddr,
-
-    /// The cluster that this node belongs to, 32 hexadecimal digits, the same for all nodes; fixed at the first start
-    /// [default: the founder makes one]
-    #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id)]
-    cluster_id: Option<ClusterId>,
-
-    /// Raise it at all nodes to change settings that the cluster has stored, such as --token-auth
-    #[arg(long, env = "WK_CLUSTER_SETTINGSREVISION", value_name = "N", default_value_t = 0)]
-    settings_revision: u64,
-
-    /// Secret that the nodes of a cluster prove to each other, at least 16 characters
-    #[arg(long, env = "WK_CLUSTER_SECRET", value_name = "SECRET", hide_env_values = true)]
+    /// Shared secret with which the nodes authenticate each other. At least 16 characters.
+    #[arg(long, env = "WK_CLUSTER_SECRET", value_name = "SECRET", hide_env_values = true, help_heading = CLUSTER)]
     cluster_secret: Option<String>,
 
-    /// Connections that one address (or one /64 of IPv6) may open per second; 0: any number
-    #[arg(long, env = "WK_LIMITS_CONNECTSPERADDRESS", value_name = "NUMBER", default_value_t = limits::ADDRESS_CONNECTS_PER_SECOND)]
+    /// Listen address for other nodes. Keep it on a private network: without --cluster-cert-file, traffic between nodes
+    /// is not encrypted.
+    #[arg(long, env = "WK_CLUSTER_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:11110",
+          value_parser = parse_address, help_heading = CLUSTER)]
+    peer_listen: SocketAddr,
+
+    /// Address at which other nodes reach this node. [default: this node's --peer entry, or the LAN address and the
+    /// port of --peer-listen]
+    #[arg(long, env = "WK_CLUSTER_SERVERADDR", value_name = "HOST:PORT", value_parser = parse_peer_addr,
+          help_heading = CLUSTER)]
+    peer_addr: Option<String>,
+
+    /// Cluster ID of 32 hexadecimal digits. It is the same on all nodes and cannot change after the first start.
+    /// [default: generated by the bootstrap node]
+    #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id, help_heading = CLUSTER)]
+    cluster_id: Option<ClusterId>,
+
+    /// Revision of the settings that the cluster stores, such as --token-auth. To change these settings, increase the
+    /// revision on all nodes.
+    #[arg(long, env = "WK_CLUSTER_SETTINGSREVISION", value_name = "N", default_value_t = 0, help_heading = CLUSTER)]
+    settings_revision: u64,
+
+    /// Maximum new connections per second from one IPv4 address or IPv6 /64. 0 means unlimited.
+    #[arg(long, env = "WK_LIMITS_CONNECTSPERADDRESS", value_name = "NUMBER",
+          default_value_t = limits::ADDRESS_CONNECTS_PER_SECOND, help_heading = LIMITS)]
     connects_per_address: u32,
 
-    /// How many of them it may open at once, after a pause
-    #[arg(long, env = "WK_LIMITS_CONNECTBURSTPERADDRESS", value_name = "NUMBER", default_value_t = limits::ADDRESS_CONNECT_BURST)]
+    /// Maximum burst of new connections from one address.
+    #[arg(long, env = "WK_LIMITS_CONNECTBURSTPERADDRESS", value_name = "NUMBER",
+          default_value_t = limits::ADDRESS_CONNECT_BURST, help_heading = LIMITS)]
     connect_burst_per_address: u32,
 
-    /// Connections of one address that have not logged in; 0: any number
-    #[arg(long, env = "WK_LIMITS_UNAUTHENTICATEDPERADDRESS", value_name = "NUMBER", default_value_t = limits::ADDRESS_UNAUTHENTICATED_MAX)]
+    /// Maximum number of unauthenticated connections from one address. 0 means unlimited.
+    #[arg(long, env = "WK_LIMITS_UNAUTHENTICATEDPERADDRESS", value_name = "NUMBER",
+          default_value_t = limits::ADDRESS_UNAUTHENTICATED_MAX, help_heading = LIMITS)]
     unauthenticated_per_address: u32,
 
-    /// Messages that one user may send per second in the long run; beyond it their connections are read more slowly; 0: any number
-    #[arg(long, env = "WK_LIMITS_MESSAGESPERUSER", value_name = "NUMBER", default_value_t = limits::USER_MESSAGES_PER_SECOND)]
+    /// Maximum sustained messages per second from one user. Above it, the server reads the user's connections more
+    /// slowly. 0 means unlimited.
+    #[arg(long, env = "WK_LIMITS_MESSAGESPERUSER", value_name = "NUMBER",
+          default_value_t = limits::USER_MESSAGES_PER_SECOND, help_heading = LIMITS)]
     messages_per_user: u32,
 
-    /// The same for the bytes of their payloads
-    #[arg(long, env = "WK_LIMITS_BYTESPERUSER", value_name = "BYTES", default_value = "8MiB", value_parser = parse_bytes)]
+    /// Maximum sustained payload bytes per second from one user. 0 means unlimited.
+    #[arg(long, env = "WK_LIMITS_BYTESPERUSER", value_name = "BYTES", default_value = "8MiB",
+          value_parser = parse_bytes, help_heading = LIMITS)]
     bytes_per_user: u64,
 
-    /// The same for channels whose first message is the user's
-    #[arg(long, env = "WK_LIMITS_NEWCHATSPERUSER", value_name = "NUMBER", default_value_t = limits::USER_NEW_CHATS_PER_SECOND)]
+    /// Maximum sustained number of channels per second in which one user sends the first message. 0 means unlimited.
+    #[arg(long, env = "WK_LIMITS_NEWCHATSPERUSER", value_name = "NUMBER",
+          default_value_t = limits::USER_NEW_CHATS_PER_SECOND, help_heading = LIMITS)]
     new_chats_per_user: u32,
 
-    /// What may wait to be written to all clients together; beyond it the one with most is closed
-    #[arg(long, env = "WK_LIMITS_MAXOUTPUTBUFFER", value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
+    /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
+    #[arg(long, env = "WK_LIMITS_MAXOUTPUTBUFFER", value_name = "BYTES", default_value = "256MiB",
+          value_parser = parse_bytes, help_heading = LIMITS)]
     max_output_buffer: u64,
 
-    /// Free space on the disk below which messages and changes are refused until there is more
-    #[arg(long, env = "WK_STORAGE_RESERVE", value_name = "BYTES", default_value = "512MiB", value_parser = parse_bytes)]
+    /// Minimum free disk space. Below it, the server rejects messages and other writes.
+    #[arg(long, env = "WK_STORAGE_RESERVE", value_name = "BYTES", default_value = "512MiB", value_parser = parse_bytes,
+          help_heading = STORAGE)]
     storage_reserve: u64,
 
-    /// Time between two passes that enforce the rules of retention and delete expired messages
-    #[arg(long, env = "WK_RETENTION_INTERVAL", value_name = "TIME", default_value = "1h", value_parser = super::duration::parse_duration)]
+    /// Interval between passes that apply the retention rules and delete expired messages.
+    #[arg(long, env = "WK_RETENTION_INTERVAL", value_name = "TIME", default_value = "1h",
+          value_parser = super::duration::parse_duration, help_heading = STORAGE)]
     retention_interval: Duration,
 
-    /// How long a deleted message stays on the disk, unread, so that a client that sends it again does not store it anew
-    #[arg(long, env = "WK_RETENTION_PRUNEDELAY", value_name = "TIME", default_value = "5m", value_parser = super::duration::parse_duration)]
+    /// Time for which a deleted message stays on disk, hidden from readers, so that a resend by its client is detected
+    /// as a duplicate.
+    #[arg(long, env = "WK_RETENTION_PRUNEDELAY", value_name = "TIME", default_value = "5m",
+          value_parser = super::duration::parse_duration, help_heading = STORAGE)]
     retention_prune_delay: Duration,
+
+    /// Index all messages, so that your backend can search the messages of a user.
+    #[arg(long, env = "WK_SEARCH_ON", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          value_parser = BoolishValueParser::new(), help_heading = MESSAGING)]
+    search: bool,
+
+    /// Ignore allow lists in person channels. If false, the sender must be on the recipient's allow list.
+    #[arg(long = "whitelist-off-of-person", env = "WK_WHITELISTOFFOFPERSON", value_name = "BOOL", num_args = 0..=1,
+          require_equals = true, default_value = "true", default_missing_value = "true",
+          value_parser = BoolishValueParser::new(), help_heading = MESSAGING)]
+    person_whitelist_off: bool,
+
+    /// Make POST /message/sync always return an empty result.
+    #[arg(long, env = "WK_DISABLECMDMESSAGESYNC", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          value_parser = BoolishValueParser::new(), help_heading = MESSAGING)]
+    disable_cmd_message_sync: bool,
+
+    #[command(flatten)]
+    pub tls: TlsArgs,
+
+    #[command(flatten)]
+    pub webhooks: WebhookArgs,
 
     #[command(flatten)]
     plugins: PluginArgs,
+
+    #[command(flatten)]
+    manager: ManagerArgs,
 
     #[command(flatten)]
     demo: super::demo::DemoArgs,
@@ -244,63 +293,44 @@ pub struct RunArgs {
     #[command(flatten)]
     monitor: MonitorArgs,
 
-    /// Serve the routes below /bench/v1, which load generators use to make users and channels
-    #[arg(long, env = "WK_BENCH_APIENABLE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true,
-          value_parser = BoolishValueParser::new())]
-    bench_api_enable: bool,
-
-    /// Secret that these routes want
-    #[arg(long, env = "WK_BENCH_APITOKEN", value_name = "SECRET", hide_env_values = true)]
-    bench_api_token: Option<String>,
-
-    /// Record everything that enters the shards below this folder, for `sim replay`. Costs time and disk, and holds what
-    /// users write
-    #[arg(long, env = "WK_RECORD", value_name = "DIR")]
+    /// Record all shard inputs in this directory, for `sim replay`. Recording costs time and disk space, and the files
+    /// contain users' messages.
+    #[arg(long, env = "WK_RECORD", value_name = "DIR", help_heading = DEBUGGING)]
     record: Option<PathBuf>,
 
-    /// What to log: error, warn, info, debug, trace, or per module, like info,wukong_http=debug [default: info]
-    #[arg(long, env = "WK_LOG", value_name = "FILTER", value_parser = parse_log_spec)]
-    log: Option<String>,
+    /// Serve the /bench/v1 routes, which load generators use to create users and channels.
+    #[arg(long, env = "WK_BENCH_APIENABLE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          value_parser = BoolishValueParser::new(), help_heading = DEBUGGING)]
+    bench_api_enable: bool,
 
-    /// The same as the reference numbers it: 0 and 2 info, 1 debug, 3 warn, 4 error
-    #[arg(long, env = "WK_LOGGER_LEVEL", value_name = "0..4", default_value_t = 0, hide = true,
-          value_parser = clap::value_parser!(u8).range(0..=4))]
-    log_level: u8,
+    /// Secret that requests to /bench/v1 must send.
+    #[arg(long, env = "WK_BENCH_APITOKEN", value_name = "SECRET", hide_env_values = true, help_heading = DEBUGGING)]
+    bench_api_token: Option<String>,
 
-    /// Write a JSON object with the addresses and the pid to this file once the server serves
-    #[arg(long, env = "WK_READY_FILE", value_name = "FILE")]
-    pub ready_file: Option<PathBuf>,
-
-    /// Complete writes without syncing them. Acknowledged messages are lost when the power fails
+    /// Acknowledge writes without syncing them. A power loss then loses acknowledged messages.
     #[arg(long, hide = true)]
     test_unsafe_no_sync: bool,
 
-    /// No sync begins while this file exists
+    /// Do not start a sync while this file exists.
     #[arg(long, hide = true, value_name = "FILE")]
     test_stall_file: Option<PathBuf>,
 
-    /// Each sync takes this much longer
+    /// Delay each sync by this many milliseconds.
     #[arg(long, hide = true, value_name = "MS", default_value_t = 0)]
     test_sync_delay_ms: u64,
 
-    /// A sync fails while this file exists
+    /// Fail every sync while this file exists.
     #[arg(long, hide = true, value_name = "FILE")]
     test_fail_sync_file: Option<PathBuf>,
 
-    /// The number in this file is what is free on the disk, while it exists
+    /// While this file exists, read the free disk space in bytes from it.
     #[arg(long, hide = true, value_name = "FILE")]
     test_free_space_file: Option<PathBuf>,
 
-    /// Shorten a timeout, for example kick-close=100ms
+    /// Shorten a timeout, for example kick-close=100ms.
     #[arg(long, hide = true, value_name = "NAME=TIME", value_parser = super::duration::parse_named_duration)]
     test_timeout: Vec<(String, Duration)>,
-
-    #[command(flatten)]
-    pub tls: TlsArgs,
-
-    #[command(flatten)]
-    pub webhooks: WebhookArgs,
 }
 
 impl RunArgs {
@@ -432,7 +462,12 @@ pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
         bare.to_socket_addrs().map_err(|e| format!("{e}; expected a host and a port, such as 0.0.0.0:{TCP_PORT}"))?;
     // A name can resolve to several addresses. Prefer IPv4, which is what users expect of `localhost`.
     let addrs: Vec<SocketAddr> = resolved.collect();
-    addrs.iter().find(|a| a.is_ipv4()).or(addrs.first()).copied().ok_or_else(|| "the host name does not resolve to an address".to_owned())
+    addrs
+        .iter()
+        .find(|a| a.is_ipv4())
+        .or(addrs.first())
+        .copied()
+        .ok_or_else(|| "the host name does not resolve to an address".to_owned())
 }
 
 /// Validates the value of `--log`.

@@ -42,7 +42,8 @@ enum Action {
     /// List dead letters
     List {
         /// Maximum number of dead letters to list
-        #[arg(long, value_name = "1..1000", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        #[arg(long, value_name = "1..1000", default_value_t = 100,
+              value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
         /// Start after the dead letter with this ID
         #[arg(long, value_name = "ID")]
@@ -120,8 +121,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
     let mut parts: Vec<String> = [feeds, interceptors].into_iter().flatten().collect();
     if parts.is_empty() {
         parts.push(
-            "No receivers are configured. Start the server with --webhook-http-addr or --webhook-grpc-addr."
-                .into(),
+            "No receivers are configured. Start the server with --webhook-http-addr or --webhook-grpc-addr.".into(),
         );
     }
     parts.extend(

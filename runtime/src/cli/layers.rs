@@ -153,10 +153,7 @@ impl ConfigLayers {
                         format!("{name} ({source}) is ignored: it is a section that contains keys such as {example}.")
                     }
                     None => {
-                        format!(
-                            "{name} ({source}) is ignored: unknown key. Did you mean {}?",
-                            keys::nearest(name)
-                        )
+                        format!("{name} ({source}) is ignored: unknown key. Did you mean {}?", keys::nearest(name))
                     }
                 });
                 continue;
@@ -288,8 +285,10 @@ mod tests {
     fn precedence_is_flag_then_env_then_file_then_default() {
         let file = TempFile::new(
             "order",
-            "dataDir: /file\naddr: tcp://127.0.0.1:1\nwsAddr: ws://127.0.0.1:1\ntokenAuthOn: true\nhttpAddr: 127.0.0.1:1\n\
-             whitelistOffOfPerson: false\ncluster:\n  id: 00000000000000000000000000000001\n  initNodes: [2@a, '3@b:7']\n\
+            "dataDir: /file\naddr: tcp://127.0.0.1:1\nwsAddr: ws://127.0.0.1:1\ntokenAuthOn: true\nhttpAddr: \
+             127.0.0.1:1\n\
+             whitelistOffOfPerson: false\ncluster:\n  id: 00000000000000000000000000000001\n  initNodes: [2@a, \
+             '3@b:7']\n\
              \x20 secret: sixteen letters!\n",
         );
         let environment = env_vars(&[("WK_ADDR", "127.0.0.1:2"), ("WK_WSADDR", "127.0.0.1:2")]);
@@ -320,7 +319,8 @@ mod tests {
     fn unknown_keys_get_suggestions_and_are_not_fatal() {
         let file = TempFile::new(
             "unknown",
-            "tokenAuth: true\nexternal: x\nmigrateApiOn: true\nintranet:\n  tcpAdr: a:1\ngateway:\n  listeners:\n  - {name: tcp}\n",
+            "tokenAuth: true\nexternal: x\nmigrateApiOn: true\nintranet:\n  tcpAdr: a:1\ngateway:\n  listeners:\n  - \
+             {name: tcp}\n",
         );
         let environment = env_vars(&[
             ("WK_TOKENAUTH", "1"),

@@ -11,7 +11,8 @@ use wukong_http::monitor::{MonitorSettings, TraceFilter};
 #[command(next_help_heading = "Monitoring (docs/operations/monitoring.md)")]
 pub struct MonitorArgs {
     /// Memory for the timeline, which records recent events of each message and connection. 0 disables the timeline.
-    #[arg(long, env = "WK_TIMELINE_SIZE", value_name = "BYTES", default_value = "32MiB", value_parser = parse_timeline_size)]
+    #[arg(long, env = "WK_TIMELINE_SIZE", value_name = "BYTES", default_value = "32MiB",
+          value_parser = parse_timeline_size)]
     timeline_size: usize,
 
     /// Sampling interval of the built-in metrics history, which keeps 8,640 samples.
@@ -61,7 +62,9 @@ impl MonitorArgs {
 
 fn parse_timeline_size(text: &str) -> Result<usize, String> {
     let size = usize::try_from(parse_bytes(text)?).ok().filter(|size| *size <= TIMELINE_BYTES_MAX);
-    size.ok_or_else(|| format!("the maximum is {}MiB, because every query scans the timeline", TIMELINE_BYTES_MAX >> 20))
+    size.ok_or_else(|| {
+        format!("the maximum is {}MiB, because every query scans the timeline", TIMELINE_BYTES_MAX >> 20)
+    })
 }
 
 fn parse_interval(text: &str) -> Result<NonZeroU64, String> {

@@ -50,7 +50,8 @@ pub fn parse_peer_addr(text: &str) -> Result<String, String> {
 pub fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
     let is_hex = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let id = if is_hex { u128::from_str_radix(text, 16).ok() } else { None };
-    id.map(ClusterId).ok_or_else(|| "expected 32 hexadecimal digits; generate them with `openssl rand -hex 16`".to_owned())
+    id.map(ClusterId)
+        .ok_or_else(|| "expected 32 hexadecimal digits; generate them with `openssl rand -hex 16`".to_owned())
 }
 
 /// The options that define cluster membership.

@@ -23,12 +23,14 @@ pub struct PluginArgs {
 
     /// Reject client messages while this plugin is unavailable. The value is a plugin number, such as wk.plugin.filter.
     /// Repeatable.
-    #[arg(long, env = "WK_PLUGIN_FAILCLOSED", value_name = "NUMBER", value_delimiter = ',', value_parser = parse_plugin_no)]
+    #[arg(long, env = "WK_PLUGIN_FAILCLOSED", value_name = "NUMBER", value_delimiter = ',',
+          value_parser = parse_plugin_no)]
     plugin_fail_closed: Vec<String>,
 
     /// Accept messages when this plugin fails, including the message that it was checking. The value is a plugin
     /// number. Repeatable.
-    #[arg(long, env = "WK_PLUGIN_FAILOPEN", value_name = "NUMBER", value_delimiter = ',', value_parser = parse_plugin_no)]
+    #[arg(long, env = "WK_PLUGIN_FAILOPEN", value_name = "NUMBER", value_delimiter = ',',
+          value_parser = parse_plugin_no)]
     plugin_fail_open: Vec<String>,
 }
 

@@ -23,7 +23,8 @@ pub struct WebhookArgs {
     webhook_grpc_addr: Option<Address>,
 
     /// Send only these events. Repeatable. [default: msg.notify,msg.offline,user.onlinestatus]
-    #[arg(long, env = "WK_WEBHOOK_FOCUSEVENTS", value_name = "EVENT", value_delimiter = ',', value_parser = parse_event)]
+    #[arg(long, env = "WK_WEBHOOK_FOCUSEVENTS", value_name = "EVENT", value_delimiter = ',',
+          value_parser = parse_event)]
     webhook_focus_events: Vec<FeedKind>,
 
     /// Secret that lets the backend authenticate calls from this server. Applies to all calls in this section.
@@ -35,11 +36,13 @@ pub struct WebhookArgs {
     webhook_ca_file: Option<PathBuf>,
 
     /// Time to collect messages for one msg.notify call. Values above 1s are reduced to 1s.
-    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", value_name = "TIME", default_value = "500ms", value_parser = parse_duration)]
+    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", value_name = "TIME", default_value = "500ms",
+          value_parser = parse_duration)]
     webhook_interval: Duration,
 
     /// Maximum number of messages in one msg.notify call.
-    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTCOUNTPERPUSH", value_name = "NUMBER", default_value_t = limits::HOOK_BATCH,
+    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTCOUNTPERPUSH", value_name = "NUMBER",
+          default_value_t = limits::HOOK_BATCH,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_SIZE_MAX)))]
     webhook_batch: u32,
 
@@ -48,17 +51,19 @@ pub struct WebhookArgs {
     webhook_timeout: Duration,
 
     /// Maximum delay between retries of a failed call.
-    #[arg(long, env = "WK_WEBHOOK_MAXBACKOFF", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, env = "WK_WEBHOOK_MAXBACKOFF", value_name = "TIME", default_value = "10s",
+          value_parser = parse_duration)]
     webhook_max_backoff: Duration,
 
     /// Events that still fail at this age become dead letters. See `wukongim hooks list`.
-    #[arg(long, env = "WK_WEBHOOK_MAXRETRYAGE", value_name = "TIME", default_value = "1d", value_parser = parse_duration)]
+    #[arg(long, env = "WK_WEBHOOK_MAXRETRYAGE", value_name = "TIME", default_value = "1d",
+          value_parser = parse_duration)]
     webhook_max_retry_age: Duration,
 
     /// Omit command messages (sync_once) from msg.notify and msg.offline.
     #[arg(long, env = "WK_WEBHOOK_SKIPCOMMANDS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
-          value_parser = BoolishValueParser::new())]
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          hide_possible_values = true, value_parser = BoolishValueParser::new())]
     webhook_skip_commands: bool,
 
     /// Commands that are sent despite --webhook-skip-commands, matched by the `cmd` field of the payload. The defaults
@@ -69,20 +74,20 @@ pub struct WebhookArgs {
 
     /// Omit users with any connection from msg.offline. By default, only a master device counts as online.
     #[arg(long, env = "WK_WEBHOOK_ANYCONNECTIONISONLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
-          value_parser = BoolishValueParser::new())]
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          hide_possible_values = true, value_parser = BoolishValueParser::new())]
     webhook_any_connection_is_online: bool,
 
     /// Include the online devices of each recipient in msg.offline.
     #[arg(long, env = "WK_WEBHOOK_ONLINEDEVICES", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
-          value_parser = BoolishValueParser::new())]
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          hide_possible_values = true, value_parser = BoolishValueParser::new())]
     webhook_online_devices: bool,
 
     /// Send a msg.stream event with the full text when a stream ends.
     #[arg(long, env = "WK_WEBHOOK_STREAMEVENT", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
-          value_parser = BoolishValueParser::new())]
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          hide_possible_values = true, value_parser = BoolishValueParser::new())]
     webhook_stream_event: bool,
 
     /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard. [default: 16 per shard]
@@ -94,11 +99,13 @@ pub struct WebhookArgs {
     webhook_compress_above: usize,
 
     /// URL that receives msg.notify for agent channels (type 11), instead of the main webhook.
-    #[arg(long, env = "WK_AGENT_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    #[arg(long, env = "WK_AGENT_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true,
+          value_parser = Address::http)]
     agent_webhook_http_addr: Option<Address>,
 
     /// URL that is called to allow or reject each client message before it is accepted.
-    #[arg(long, env = "WK_BEFORESEND_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    #[arg(long, env = "WK_BEFORESEND_HTTPADDR", value_name = "URL", hide_env_values = true,
+          value_parser = Address::http)]
     before_send_http_addr: Option<Address>,
 
     /// gRPC address for the before-send check. Overrides --before-send-http-addr.
@@ -116,8 +123,8 @@ pub struct WebhookArgs {
 
     /// Accept a message if the before-send check gets no response. By default, the message is rejected.
     #[arg(long, env = "WK_BEFORESEND_FAILOPEN", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
-          value_parser = BoolishValueParser::new())]
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          hide_possible_values = true, value_parser = BoolishValueParser::new())]
     before_send_fail_open: bool,
 
     /// Fail open only for these channel types, and fail closed for all others. Repeatable.
@@ -125,7 +132,8 @@ pub struct WebhookArgs {
     before_send_fail_open_channel_types: Vec<u8>,
 
     /// URL that is called to verify the token at each login. Enables --token-auth, and stored tokens are not used.
-    #[arg(long, env = "WK_TOKENCHECK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    #[arg(long, env = "WK_TOKENCHECK_HTTPADDR", value_name = "URL", hide_env_values = true,
+          value_parser = Address::http)]
     token_check_http_addr: Option<Address>,
 
     /// gRPC address for the token check. Overrides --token-check-http-addr.
@@ -142,7 +150,8 @@ pub struct WebhookArgs {
     datasource_addr: Option<Address>,
 
     /// Interval between fetches of the system accounts.
-    #[arg(long, env = "WK_DATASOURCE_INTERVAL", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
+    #[arg(long, env = "WK_DATASOURCE_INTERVAL", value_name = "TIME", default_value = "1m",
+          value_parser = parse_duration)]
     datasource_interval: Duration,
 }
 
@@ -265,7 +274,7 @@ impl WebhookArgs {
 
 fn parse_event(name: &str) -> Result<FeedKind, String> {
     let known = FeedKind::ALL.into_iter().find(|kind| kind.event() == name);
-    known.ok_or_else(|| format!("the events are {}", FeedKind::ALL.map(FeedKind::event).join(", ")))
+    known.ok_or_else(|| format!("unknown event; expected one of {}", FeedKind::ALL.map(FeedKind::event).join(", ")))
 }
 
 fn parse_bounded_duration(text: &str, max: Duration) -> Result<Duration, String> {

@@ -1,7 +1,14 @@
-//! Blob files, in which large values lie. RocksDB notices a damaged one and does not say where it is; this finds it.
+//! Locates corrupt records in RocksDB blob files, which store large values.
 //!
-//! A file is a header of 30 bytes, then records of `key length u64 | value length u64 | u64 | crc u32 of these | crc u32 of both | key |
-//! value`, little endian, and a footer of 32 bytes.
+//! RocksDB detects a corrupt blob, but its error does not give the file or the offset. This module scans the files to
+//! find them.
+//!
+//! A blob file has a 30-byte header, a sequence of records, and a 32-byte footer. Each record has this little-endian
+//! layout:
+//!
+//! ```text
+//! key length u64 | value length u64 | expiration u64 | header crc u32 | key and value crc u32 | key | value
+//! ```
 
 use crate::wal::{crc32c, unmask_crc};
 use std::fs::{self, File};
@@ -12,13 +19,14 @@ use std::path::{Path, PathBuf};
 const FILE_HEADER_BYTES: u64 = 30;
 const RECORD_HEADER_BYTES: usize = 32;
 const FOOTER_BYTES: u64 = 32;
-/// Keys of a message's log are shorter.
+/// Maximum valid key length. All keys in the `log` column family are shorter.
 const KEY_BYTES_MAX: u64 = 1 << 10;
-/// Records that are passed before it is given up: some seconds.
+/// Maximum number of records to scan, which limits the search to a few seconds.
 const SCANNED_RECORDS_MAX: usize = 1 << 20;
 
-/// The first damaged value whose key is in `[from, to)`: its file, and where it begins. A record whose own header is damaged may be
-/// anybody's.
+/// Returns the file and offset of the first corrupt record whose key is in `[from, to)`, or `None` if none is found.
+///
+/// A record with a corrupt header matches any range, because its key is unknown.
 pub fn find_corrupt_record(db: &Path, from: &[u8], to: &[u8]) -> io::Result<Option<(PathBuf, u64)>> {
     let mut scanned = 0;
     for entry in fs::read_dir(db)? {

@@ -1,4 +1,5 @@
-//! Rows in bulk, for backups: read as of one moment, and written as whole tables into a directory that no server uses.
+//! Bulk access for backup and restore: range scans over a RocksDB snapshot, and SST file ingestion into a data
+//! directory that no server is using.
 
 use crate::dir::{self, DB_DIR, DirLock, SYNCED_SEQ_FILE};
 use crate::error::OpenError;
@@ -12,10 +13,12 @@ use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 
 fn read_error(family: Family, error: &rocksdb::Error) -> String {
-    format!("rows of `{}` cannot be read: {error}", family.name())
+    format!("failed to read column family `{}`: {error}", family.name())
 }
 
-/// The database as it was at one moment. What is deleted later stays on disk while this lives.
+/// A RocksDB snapshot: a consistent read-only view of the database.
+///
+/// The disk space of rows that are deleted later is not reclaimed until the snapshot is dropped.
 pub struct DbSnapshot<'a> {
     rocks: &'a Rocks,
     snapshot: Snapshot<'a>,
@@ -26,14 +29,20 @@ impl<'a> DbSnapshot<'a> {
         Self { rocks, snapshot: rocks.db().snapshot() }
     }
 
-    /// Brings the indexes of the tables around a message into the cache. A scan of the log does not, so each would read them anew.
+    /// Loads the index blocks of the SST files around `key` in the `log` column family into the block cache.
+    ///
+    /// Scans of `log` do not fill the cache, so without this call every scan would read these blocks from disk again.
     pub fn warm_cache(&self, key: &[u8]) {
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound([key, &[0]].concat());
         self.rocks.db().raw_iterator_cf_opt(self.rocks.cf_handle(Family::Log), options).seek(key);
     }
 
-    /// Visits the rows of `[from, to)` until `visit` returns false, and says whether it came to their end.
+    /// Calls `visit` with each key and value in `[from, to)` until it returns false. Returns true if the scan reached
+    /// the end of the range.
+    ///
+    /// # Errors
+    /// Fails if RocksDB cannot read the range.
     pub fn scan(
         &self,
         family: Family,
@@ -46,7 +55,7 @@ impl<'a> DbSnapshot<'a> {
         }
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
-        // Messages that are read once would push out what clients read.
+        // Messages are read only once here. Caching them would evict the blocks that clients need.
         options.fill_cache(family != Family::Log);
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
@@ -66,20 +75,29 @@ impl<'a> DbSnapshot<'a> {
     }
 }
 
-/// The database of a directory whose lock the caller holds. Nothing goes through the write-ahead log; each call is durable by itself.
+/// Offline access to the database of a data directory. The caller must hold the directory lock.
+///
+/// Writes bypass the WAL. Each write is durable when its call returns.
 pub struct BulkDb {
     rocks: Rocks,
     dir: PathBuf,
 }
 
 impl BulkDb {
-    /// Keeps all other processes out of a directory, which is made if it is not there.
+    /// Locks `dir` against other processes until the returned guard is dropped. Creates the directory if it does not
+    /// exist.
+    ///
+    /// # Errors
+    /// Fails if another process holds the lock, or if the directory cannot be written.
     pub fn lock(dir: &Path) -> Result<DirLock, OpenError> {
         dir::create_dir(dir)?;
         dir::lock(dir)
     }
 
-    /// Makes the database if there is none.
+    /// Opens the database in the data directory `dir` for writing. Creates the database if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the database is corrupt or cannot be opened.
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
         let db = dir.join(DB_DIR);
         precheck::check_before_open(&db, &dir.join(SYNCED_SEQ_FILE))?;
@@ -89,20 +107,34 @@ impl BulkDb {
         Ok(Self { rocks, dir: dir.to_owned() })
     }
 
-    /// Leaves the directory as it is.
+    /// Opens the database in the data directory `dir` without modifying it.
+    ///
+    /// # Errors
+    /// Fails if the database is missing, is corrupt or cannot be opened.
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         Ok(Self { rocks: precheck::open_read_only(&dir.join(DB_DIR), None, dir)?, dir: dir.to_owned() })
     }
 
+    /// Returns a snapshot of the current state, for range scans.
     pub fn snapshot(&self) -> DbSnapshot<'_> {
         DbSnapshot::new(&self.rocks)
     }
 
+    /// Returns the value of `key`, or `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// Fails if RocksDB cannot read the row.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
         self.rocks.db().get_cf(self.rocks.cf_handle(family), key).map_err(|e| read_error(family, &e))
     }
 
-    /// Adds all of these rows or none. There is at least one, and their keys ascend. One call at a time for each slot.
+    /// Writes `rows` to an SST file and ingests it atomically.
+    ///
+    /// `rows` must not be empty, and its keys must be strictly ascending. Calls for the same slot must not run
+    /// concurrently, because they share a temporary file.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written or ingested.
     pub fn ingest<'r>(
         &self,
         slot: SlotId,
@@ -110,7 +142,7 @@ impl BulkDb {
         mut rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<(), String> {
         let path = self.dir.join(format!("slot-{slot}.tmp"));
-        // One that a killed process left may be a second name of a table in use, and must not be written over.
+        // A file left by a killed process may be a hard link to a live SST file, so it must not be overwritten.
         match std::fs::remove_file(&path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(self.write_error(e)),
             _ => {}
@@ -128,7 +160,10 @@ impl BulkDb {
         write().map_err(|e| self.write_error(e))
     }
 
-    /// Removes all rows of a slot.
+    /// Deletes all rows of `slot` from all column families.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be written.
     pub fn delete_slot(&self, slot: SlotId) -> Result<(), String> {
         let (db, from, to) = (self.rocks.db(), slot.0.to_be_bytes(), (slot.0 + 1).to_be_bytes());
         let delete_in_family = |family| {
@@ -143,7 +178,7 @@ impl BulkDb {
 
     fn write_error(&self, reason: impl std::fmt::Display) -> String {
         format!(
-            "cannot write to {}: {reason}. See that its disk has room, and run the command again",
+            "cannot write to {}: {reason}. Check that the disk has free space, and run the command again",
             self.dir.display()
         )
     }

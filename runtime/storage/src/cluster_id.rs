@@ -1,8 +1,10 @@
-//! The identifier of a cluster.
+//! The cluster id that is stored in a data directory.
 
 use std::fmt;
 
-/// The cluster that a store belongs to: given by the operator, or random and made with the store of its founder.
+/// Identifies the cluster that a store belongs to. Displayed as 32 hex digits.
+///
+/// The id is set by the operator, or generated randomly when the bootstrap node creates its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 

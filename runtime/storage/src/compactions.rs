@@ -1,5 +1,6 @@
-//! Merges of tables that are under way, and what they will still take from the disk: RocksDB writes tables anew before it deletes what it
-//! merged, and tells nobody how far it is.
+//! Estimates how much more disk space the running compactions will use.
+//!
+//! A compaction writes its output files before it deletes its input files, and RocksDB does not report its progress.
 
 use crate::queue::lock;
 use std::collections::BTreeMap;
@@ -7,7 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
 
-/// By RocksDB's number of the job: bytes of the tables that it reads. It writes as many at most.
+/// The input size in bytes of each running compaction, keyed by RocksDB job id. The input size is an upper bound for
+/// the output size.
 #[derive(Default)]
 pub struct RunningCompactions(Mutex<BTreeMap<i32, u64>>);
 
@@ -20,19 +22,21 @@ impl RunningCompactions {
         lock(&self.0).remove(&job_id);
     }
 
-    /// Bytes that all of them write at most, from their beginning to their end.
+    /// Returns the total input size of all running compactions.
     pub fn input_bytes(&self) -> u64 {
         lock(&self.0).values().sum()
     }
 
-    /// Bytes that they have yet to write. `folder`: of the database; `live`: bytes of the tables that it uses, which those that are being
-    /// written are not among.
+    /// Returns an upper bound for the bytes that the running compactions have yet to write.
+    ///
+    /// `dir` is the database directory. `live_sst_bytes` is the size of the SST files in use, which excludes unfinished
+    /// compaction output.
     pub fn remaining_bytes(&self, dir: &Path, live_sst_bytes: u64) -> u64 {
         self.input_bytes().saturating_sub(total_sst_bytes(dir).saturating_sub(live_sst_bytes))
     }
 }
 
-/// Of all tables in the folder. One that is deleted meanwhile is none.
+/// Returns the total size of the SST files in `dir`. Files that are deleted during the listing are skipped.
 fn total_sst_bytes(dir: &Path) -> u64 {
     let Ok(files) = fs::read_dir(dir) else { return 0 };
     let sst_files = files.flatten().filter(|file| file.path().extension().is_some_and(|extension| extension == "sst"));

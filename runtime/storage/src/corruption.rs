@@ -1,4 +1,4 @@
-//! Damage that is met while the server runs: which errors of RocksDB mean it, and how an operator is told.
+//! Classifies RocksDB errors, and logs data corruption that is detected while the server is running.
 
 use crate::blobs;
 use crate::error::DATA_LOSS_REMEDY;
@@ -15,13 +15,16 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_util::log_limiter::LogLimiter;
 
-/// What a failure of RocksDB means to the core. For reads: a write that fails is unwritten, whatever the reason.
+/// Converts a RocksDB error into the fault that is reported to the core.
+///
+/// `StoreFault::Corrupt` is only meaningful for reads. The storage thread reports such a write error as
+/// `StoreFault::Io`.
 pub fn classify_error(error: &rocksdb::Error) -> StoreFault {
     let corrupt = error.kind() == ErrorKind::Corruption;
     if corrupt { StoreFault::Corrupt } else { classify_error_text(error.as_ref()) }
 }
 
-/// The same of an error that is only known by its text. The kind of an IO error is nowhere else.
+/// Classifies a RocksDB error by its message. The cause of an I/O error is only available in the message.
 pub fn classify_error_text(error: &str) -> StoreFault {
     let contains_any = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
     if contains_any(&["No space left", "quota exceeded"]) {
@@ -31,19 +34,19 @@ pub fn classify_error_text(error: &str) -> StoreFault {
     } else if contains_any(&["Corruption"])
         || (contains_any(&["While pread", "random read"]) && contains_any(&["Input/output error", "No such file"]))
     {
-        // A sector that the disk cannot read, and a table that is gone, are damage as much as a flipped bit.
+        // An unreadable sector or a missing SST file is data corruption, just like a checksum mismatch.
         StoreFault::Corrupt
     } else {
         StoreFault::Io
     }
 }
 
-/// Tells of damage once for each block and minute.
+/// Logs read and compaction errors. A corrupt block is logged at most once per minute.
 #[derive(Debug)]
 pub struct CorruptionReporter {
     data_dir: PathBuf,
     log_limiter: Mutex<LogLimiter<String>>,
-    /// Reads and compactions that met some.
+    /// The number of reads and compactions that detected corruption.
     pub errors: Counter,
 }
 
@@ -52,7 +55,7 @@ impl CorruptionReporter {
         Self { data_dir, log_limiter: Mutex::default(), errors: Counter::default() }
     }
 
-    /// A read of rows in `[from, to)` failed.
+    /// Reports a failed read of the keys `[from, to)`.
     pub fn report_read_error(&self, error: &str, family: Family, from: &[u8], to: &[u8]) {
         match classify_error_text(error) {
             StoreFault::Corrupt => {
@@ -60,36 +63,37 @@ impl CorruptionReporter {
                 let scope = describe_key_scope(family, from);
                 if self.should_log(&error_location(error).unwrap_or_else(|| scope.clone())) {
                     let error = add_error_location(error, &self.data_dir.join("db"), from, to);
-                    tracing::error!(
-                        "damage on the disk: {error}. It is met by what belongs to {scope}: that is refused, everything else \
-                         goes on. {}",
-                        self.remedy(&error)
-                    );
+                    let remedy = self.remedy(&error);
+                    tracing::error!(%error, %scope, %remedy, "data corruption; rejecting requests that need this data");
                 }
             }
             StoreFault::ResourceLimit => {
                 if self.should_log("limit") {
                     tracing::error!(
-                        "a read from the database failed for want of files, and is tried again: {error}. {RAISE_FD_LIMIT_HINT}"
+                        %error,
+                        remedy = %RAISE_FD_LIMIT_HINT,
+                        "database read hit a resource limit and will be retried"
                     );
                 }
             }
             StoreFault::Io | StoreFault::Full => {
                 if self.should_log(error) {
-                    tracing::error!("a read from the database failed, and is tried again: {error}");
+                    tracing::error!(%error, "database read failed and will be retried");
                 }
             }
         }
     }
 
-    /// A compaction met it: the tables of these families are merged no more.
+    /// Reports that a compaction detected corruption, and that automatic compaction is now disabled for the column
+    /// families in `families`.
     pub fn report_compaction_error(&self, error: &str, families: &str) {
         self.errors.add(1);
         tracing::error!(
-            "damage on the disk, met while tables were merged: {error}. Nothing new is lost, and the server goes on; but the \
-             tables of `{families}` are not merged any more before the next start, so that reading becomes slower and the folder \
-             larger day by day. {}",
-            self.remedy(error)
+            %error,
+            column_families = families,
+            remedy = %self.remedy(error),
+            "compaction found data corruption and is disabled for these column families until restart; the server \
+             keeps running and new writes are safe, but reads will get slower and disk usage will grow"
         );
     }
 
@@ -97,19 +101,19 @@ impl CorruptionReporter {
         lock(&self.log_limiter).should_log(log_key.to_owned(), Instant::now())
     }
 
-    /// What keeps the most.
+    /// Returns recovery instructions for the operator, starting with the option that loses the least data.
     fn remedy(&self, error: &str) -> String {
         let dir = self.data_dir.display();
         let mut text = format!(
-            "Look at the system log for errors of the disk. Stop the server, keep a copy of {dir}, and run `wukongim check-data \
-             {dir}`: it lists what is affected. "
+            "Check the system log for disk errors. Stop the server, make a copy of {dir}, and run `wukongim \
+             check-data {dir}` to list the affected data. "
         );
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = match error_file(error) {
             Some(file) => write!(
                 text,
-                "If a backup holds {file} with the same size, put that file back: nothing is lost then, because tables never \
-                 change. If none does: {DATA_LOSS_REMEDY}."
+                "If a copy of the data directory has {file} with the same size, restore that file. SST and blob \
+                 files are immutable, so no data is lost. Otherwise, do the following. {DATA_LOSS_REMEDY}."
             ),
             None => write!(text, "{DATA_LOSS_REMEDY}."),
         };
@@ -117,18 +121,23 @@ impl CorruptionReporter {
     }
 }
 
-/// The error of a read of rows in `[from, to)`, with the file that it is about.
+/// Returns `error`, the message of a failed read of `[from, to)`, with the corrupt file and offset included.
+///
+/// If the message does not name a file, this searches the blob files in `db`. If that finds nothing, the message is
+/// returned unchanged.
 pub fn add_error_location(error: &str, db: &Path, from: &[u8], to: &[u8]) -> String {
     let found =
         if error_location(error).is_none() { blobs::find_corrupt_record(db, from, to).ok().flatten() } else { None };
     found.map_or_else(|| error.to_owned(), |(file, offset)| format!("{error} in {} offset {offset}", file.display()))
 }
 
-/// How to get more files.
-pub const RAISE_FD_LIMIT_HINT: &str =
-    "Raise the limit: `ulimit -n` in the shell, LimitNOFILE= in the systemd unit, --ulimit nofile= of a container.";
+/// Instructions for raising the file descriptor limit.
+pub const RAISE_FD_LIMIT_HINT: &str = "Raise the open file limit: `ulimit -n` in a shell, LimitNOFILE= in a systemd \
+    unit, or --ulimit nofile= for a \
+     container.";
 
-/// The file that an error names, as `/data/db/000012.sst`, and behind it the offset, if there is one.
+/// Extracts the SST or blob file path and the offset text from an error message, for example
+/// `("/data/db/000012.sst", " offset 4096")`. The offset text is empty if the message has no offset.
 fn parse_file_and_offset(error: &str) -> Option<(&str, &str)> {
     let end = [".sst", ".blob"].iter().find_map(|end| Some(error.find(end)? + end.len()))?;
     let from = error[..end].find('/')?;
@@ -139,26 +148,25 @@ fn parse_file_and_offset(error: &str) -> Option<(&str, &str)> {
     Some((&error[from..end], &error[end..end + offset]))
 }
 
-/// What tells one block from another.
+/// Returns the file and offset in an error message, which together identify the corrupt block.
 fn error_location(error: &str) -> Option<String> {
     parse_file_and_offset(error).map(|(file, offset)| format!("{file}{offset}"))
 }
 
-/// The file that an error names.
+/// Returns the path of the SST or blob file in an error message.
 pub fn error_file(error: &str) -> Option<&str> {
     parse_file_and_offset(error).map(|(file, _)| file)
 }
 
-/// In words, whose rows these are.
+/// Describes the channel, slot or node that `key` belongs to, for log messages.
 fn describe_key_scope(family: Family, key: &[u8]) -> String {
-    let Some(slot) = key.first_chunk().map(|slot| u16::from_be_bytes(*slot)) else { return "all".to_owned() };
+    let Some(slot) = key.first_chunk().map(|slot| u16::from_be_bytes(*slot)) else { return "all data".to_owned() };
     if slot == NODE_SLOT.0 {
-        return "the node itself".to_owned();
+        return "node metadata".to_owned();
     }
     let read_u64 = |offset: usize| key.get(offset..offset + 8)?.try_into().ok().map(u64::from_be_bytes);
-    let describe_log = |channel_no: Option<u64>| {
-        channel_no.map(|channel_no| format!("the channel with log number {channel_no}, slot {slot}"))
-    };
+    let describe_log =
+        |channel_no: Option<u64>| channel_no.map(|channel_no| format!("channel number {channel_no}, slot {slot}"));
     let description = match (family, key.get(2).copied()) {
         (Family::Log | Family::EpochMarkers, _) => describe_log(read_u64(2)),
         (Family::Index, Some(table::DEDUP | table::SENDER | table::AUDIENCE)) => describe_log(read_u64(3)),
@@ -178,9 +186,11 @@ mod tests {
 
     #[test]
     fn rocksdb_errors_are_classified_and_located() {
-        let checksum_mismatch = "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in /data/db/000012.sst offset 4096 size 4000";
+        let checksum_mismatch = "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in \
+            /data/db/000012.sst offset 4096 size 4000";
         let bad_sector = "IO error: While pread offset 0 len 4096: /data/db/000012.sst: Input/output error";
-        let missing_file = "IO error: No such file or directory: While open a file for random read: /data/db/000012.sst: No such file or directory";
+        let missing_file = "IO error: No such file or directory: While open a file for random read: \
+            /data/db/000012.sst: No such file or directory";
         let fd_limit = "IO error: While open a file for random read: /data/db/000012.sst: Too many open files";
         let disk_full =
             "IO error: No space left on device: While appending to file: /data/db/000013.log: No space left on device";
@@ -212,9 +222,9 @@ mod tests {
     fn key_scope_names_channel_slot_or_node() {
         assert_eq!(
             describe_key_scope(Family::Log, &keys::log(wukong_api::ids::SlotId(7), wukong_api::ids::ChannelNo(9), 1)),
-            "the channel with log number 9, slot 7"
+            "channel number 9, slot 7"
         );
         assert_eq!(describe_key_scope(Family::Meta, &[0, 7, table::DEVICE]), "slot 7");
-        assert_eq!(describe_key_scope(Family::Raft, &[0xff, 0xff, table::ID_BLOCK]), "the node itself");
+        assert_eq!(describe_key_scope(Family::Raft, &[0xff, 0xff, table::ID_BLOCK]), "node metadata");
     }
 }

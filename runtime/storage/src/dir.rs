@@ -1,14 +1,16 @@
-//! The data directory: whose it is, that only one process has it, and how often it was opened.
+//! The data directory: its lock, its identity (cluster, node and store id), and its incarnation counter.
 //!
 //! ```text
-//! LOCK          held by flock as long as the process lives; its text is the holder's pid
-//! IDENTITY      format, cluster id, node id, store id, standing in a cluster if it has one; once more as IDENTITY.copy
-//! INCARNATION   count of opens, raised durably before anything else happens (cluster-and-raft P8)
-//! floor         what is known to be synced (synced_seq.rs)
-//! PLUGINS       configuration and bindings of plugins, once there are any
-//! RESTORING     names the backup that is being restored; RESTORED from then until the first start (docs/operations/backup.md)
-//! db/           RocksDB
-//! search/       the search index, if search is on (docs/guide/search.md)
+//! LOCK           locked with flock while a process uses the directory; contains the pid of that process
+//! IDENTITY       format version, cluster id, node id, store id, and the bootstrap state of a cluster node
+//! IDENTITY.copy  a second copy of IDENTITY
+//! INCARNATION    number of opens; incremented durably before the node does anything else (cluster-and-raft P8)
+//! floor          the highest RocksDB sequence number that is known to be synced (synced_seq.rs)
+//! PLUGINS        plugin configuration and bindings, if there are any
+//! RESTORING      names the backup that is being restored (docs/operations/backup.md)
+//! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
+//! db/            RocksDB
+//! search/        the search index, if search is enabled (docs/guide/search.md)
 //! ```
 
 use crate::cluster_id::ClusterId;
@@ -24,34 +26,42 @@ use std::time::{Duration, Instant, SystemTime};
 use wukong_api::bootstrap::BootstrapState;
 use wukong_api::ids::{Incarnation, NodeId, StoreId};
 
+/// The format version of a standalone node's directory.
 const STANDALONE_FORMAT: u32 = 2;
-/// Of a directory that belongs to a cluster. A version without clusters would overlook its standing, and serve it alone.
+/// The format version of a cluster node's directory. It is higher so that a server without cluster support rejects the
+/// directory, instead of ignoring the bootstrap state and running standalone.
 const CLUSTER_FORMAT: u32 = 3;
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";
 const INCARNATION_FILE: &str = "INCARNATION";
+/// The name of the file in the data directory that stores plugin configuration and bindings.
 pub const PLUGINS_FILE: &str = "PLUGINS";
+/// The name of the marker file that exists while a restore is incomplete. A server does not start while it exists.
 pub const RESTORING_FILE: &str = "RESTORING";
+/// The name of the marker file that exists from the end of a restore until the first server start.
 pub const RESTORED_FILE: &str = "RESTORED";
 pub(crate) const DB_DIR: &str = "db";
 const SEARCH_DIR: &str = "search";
 pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
-/// Databases of WuKongIM v2, the original server, below its data directory.
+/// The database directories of upstream WuKongIM v2, relative to its data directory.
 const UPSTREAM_DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
-/// All that is ours in a data directory, beside the database.
+/// The top-level files that the server creates in a data directory.
 const OWN_FILES: [&str; 6] =
     ["LOCK", IDENTITY_FILE, IDENTITY_COPY_FILE, INCARNATION_FILE, SYNCED_SEQ_FILE, PLUGINS_FILE];
 
-/// Whose data this is. Written when the directory is made; a node that joins a cluster takes its id.
+/// The ids that identify the owner of a data directory. They are written when the directory is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
+    /// The cluster that the directory belongs to. Replaced when the node joins a cluster.
     pub cluster: ClusterId,
+    /// The only node that may open the directory.
     pub node: NodeId,
+    /// A random id that distinguishes this directory from any other directory with the same node id.
     pub store: StoreId,
 }
 
-/// A data directory that this process holds: the lock ends when it is dropped.
+/// An open, exclusively locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -62,11 +72,13 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Takes the directory for `node`, making it when there is none, and raises the incarnation. A new one belongs to
-    /// `cluster`, or to one of its own.
+    /// Locks the data directory for `node` and increments its incarnation. Creates the directory if it does not exist.
+    ///
+    /// A new directory gets the cluster id `cluster`, or a random one if `cluster` is `None`.
     ///
     /// # Errors
-    /// It is held by another process, belongs to another node or cluster, has another format, or cannot be read or written.
+    /// Fails if the directory is locked by another process, belongs to another node or cluster, has an unsupported
+    /// format, contains an incomplete restore, or cannot be read or written.
     pub fn open(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Result<Self, OpenError> {
         let started_at = Instant::now();
         create_dir(path)?;
@@ -90,13 +102,14 @@ impl DataDir {
             repairs: Vec::new(),
             valid_copies: 2,
         });
-        metadata.repairs.iter().for_each(|repair| tracing::warn!("{repair}"));
+        metadata.repairs.iter().for_each(|repair| tracing::warn!(%repair, "repairing data directory metadata"));
         if metadata.valid_copies < 2 {
             write_identity(path, identity, &metadata.bootstrap_state)?;
         }
         let incarnation = Incarnation(metadata.open_count + 1);
         write_incarnation(path, incarnation.0)?;
-        // A count that is lost goes on from the clock, which has to be ahead of all earlier ones.
+        // A lost incarnation counter restarts from the clock in milliseconds. Allow at most one open per millisecond,
+        // so that the clock stays ahead of every earlier incarnation.
         thread::sleep(OPEN_INTERVAL_MIN.saturating_sub(started_at.elapsed()));
         Ok(Self {
             path: path.to_path_buf(),
@@ -107,26 +120,28 @@ impl DataDir {
         })
     }
 
+    /// Returns the path that was passed to [`Self::open`].
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
+    /// Returns the cluster, node and store ids from the `IDENTITY` file.
     #[must_use]
     pub const fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// How far it has come in founding a cluster.
+    /// Returns this node's persisted progress in bootstrapping or joining a cluster.
     #[must_use]
     pub const fn bootstrap_state(&self) -> &BootstrapState {
         &self.bootstrap_state
     }
 
-    /// Durably, and in one step with the id of a charter's cluster.
+    /// Durably stores the bootstrap state. For `Bootstrapped`, the cluster id is updated in the same atomic write.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the identity files cannot be written.
     pub fn set_bootstrap_state(&mut self, bootstrap_state: BootstrapState) -> Result<(), OpenError> {
         if let BootstrapState::Bootstrapped(cluster_identity) = &bootstrap_state {
             self.identity.cluster = ClusterId(cluster_identity.cluster);
@@ -135,26 +150,30 @@ impl DataDir {
         write_identity(&self.path, self.identity, &self.bootstrap_state)
     }
 
+    /// Checks that the directory belongs to the `requested` cluster. `None` matches any cluster.
+    ///
     /// # Errors
-    /// It belongs to another cluster than the one that is asked for.
+    /// Returns [`OpenError::ClusterMismatch`] if the cluster ids differ.
     pub fn check_cluster(&self, requested: Option<ClusterId>) -> Result<(), OpenError> {
         check_cluster(&self.path, self.identity, requested)
     }
 
-    /// Whether shards have ever run on it.
+    /// Returns whether the RocksDB directory exists. It is created the first time that the storage starts.
     #[must_use]
     pub fn has_database(&self) -> bool {
         self.db_path().exists()
     }
 
-    /// How long ago a file of the database was last written, by the time of day. None: there is none, or that lies in the future.
+    /// Returns the wall-clock time since a database file was last modified.
+    ///
+    /// Returns `None` if there are no database files, or if the modification time is in the future.
     #[must_use]
     pub fn time_since_last_write(&self) -> Option<Duration> {
         let files = std::fs::read_dir(self.db_path()).ok()?;
         files.filter_map(|file| file.ok()?.metadata().ok()?.modified().ok()).max()?.elapsed().ok()
     }
 
-    /// How often this directory was opened, this time included.
+    /// Returns the incarnation, which increases by at least one each time the directory is opened.
     #[must_use]
     pub const fn incarnation(&self) -> Incarnation {
         self.incarnation
@@ -164,7 +183,7 @@ impl DataDir {
         self.path.join(DB_DIR)
     }
 
-    /// The folder of the search index.
+    /// Returns the directory of the search index.
     #[must_use]
     pub fn search_path(&self) -> PathBuf {
         self.path.join(SEARCH_DIR)
@@ -175,21 +194,21 @@ impl DataDir {
     }
 }
 
-/// What the small files say; the same for a start and for a check.
+/// The contents of the `IDENTITY` and `INCARNATION` files. Used by both server startup and `check-data`.
 #[derive(Debug)]
 struct DirMetadata {
     identity: Identity,
     bootstrap_state: BootstrapState,
-    /// How often the directory was opened, or a number above that.
+    /// The number of previous opens, or an upper bound for it if the counter was lost.
     open_count: u64,
-    /// What was damaged, and how it is made good.
+    /// One message for each corrupt or missing file, which describes how the file is repaired.
     repairs: Vec<String>,
-    /// Good copies of the identity.
+    /// The number of valid identity files: 1 or 2.
     valid_copies: usize,
 }
 
 impl DirMetadata {
-    /// `None`: nobody's yet.
+    /// Reads the metadata of `dir`. Returns `None` if the directory has no identity yet.
     fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
         if dir.join(RESTORING_FILE).exists() {
             return Err(OpenError::RestoreIncomplete { path: dir.to_path_buf() });
@@ -199,18 +218,20 @@ impl DirMetadata {
         let valid_copies = [&primary, &secondary].into_iter().filter(|copy| matches!(copy, Ok(Some(_)))).count();
         let (identity, bootstrap_state) = match (primary, secondary) {
             (Ok(Some(identity)), _) => identity,
-            // A later version's is no damage.
+            // A newer format is not corruption, so do not fall back to the copy.
             (Err(e @ OpenError::UnsupportedFormat { .. }), _) => return Err(e),
             (unusable, Ok(Some(identity))) => {
                 let reason = unusable.err().map_or_else(|| "it is missing".to_owned(), |e| e.cause());
                 let file = dir.join(IDENTITY_FILE);
-                repairs
-                    .push(format!("{} could not be used ({reason}): its copy is, and nothing is lost", file.display()));
+                repairs.push(format!(
+                    "{} is unusable ({reason}); using its copy instead. No data is lost",
+                    file.display()
+                ));
                 identity
             }
             (Ok(None), _) if !dir.join(DB_DIR).exists() || dir.join(RESTORED_FILE).exists() => return Ok(None),
             (Ok(None), _) => {
-                let reason = "it is missing, but there is a database beside it".to_owned();
+                let reason = "it is missing, but the directory contains a database".to_owned();
                 return Err(OpenError::BadFile { path: dir.join(IDENTITY_FILE), reason });
             }
             (Err(e), _) => return Err(e),
@@ -221,7 +242,7 @@ impl DirMetadata {
                 let Some(now) = clock_ms() else { return Err(e) };
                 let file = dir.join(INCARNATION_FILE);
                 repairs.push(format!(
-                    "{} could not be used ({}): it only counts the starts, and goes on from the clock. Nothing is lost",
+                    "{} is unusable ({}); the start counter continues from the current time instead. No data is lost",
                     file.display(),
                     e.cause()
                 ));
@@ -233,28 +254,32 @@ impl DirMetadata {
     }
 }
 
-/// The least time between two openings of a directory.
+/// Minimum time between two opens of a directory.
 const OPEN_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Milliseconds since 1970, unless the clock is not set. No directory was opened that often ([`OPEN_INTERVAL_MIN`]).
+/// Returns the milliseconds since the Unix epoch, or `None` if the system clock is clearly not set.
+///
+/// Because of [`OPEN_INTERVAL_MIN`], the result is higher than any earlier incarnation.
 fn clock_ms() -> Option<u64> {
     const VALID_TIME_MS_MIN: u64 = 1_750_000_000_000;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
     u64::try_from(now.as_millis()).ok().filter(|ms| *ms > VALID_TIME_MS_MIN)
 }
 
-/// A data directory that nobody writes to while this is there, this process neither.
+/// A data directory that is opened for inspection. It is never modified, and its lock prevents a server from starting.
 #[derive(Debug)]
 pub struct ReadOnlyDataDir {
     path: PathBuf,
     metadata: DirMetadata,
-    /// None: there is no lock file, so no server has it.
+    /// `None` if there is no `LOCK` file, which means that no server is using the directory.
     _lock: Option<DirLock>,
 }
 
 impl ReadOnlyDataDir {
+    /// Locks an existing data directory and reads its metadata.
+    ///
     /// # Errors
-    /// A server has it, or it is no data directory.
+    /// Fails if a server is using the directory, or if `path` is not a valid data directory.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         reject_upstream_data(path)?;
         let lock = match File::open(path.join("LOCK")) {
@@ -274,7 +299,7 @@ impl ReadOnlyDataDir {
         self.metadata.identity
     }
 
-    /// What was damaged, and how the next start makes it good.
+    /// Returns one message for each corrupt or missing metadata file that the next start will repair.
     pub fn repairs(&self) -> &[String] {
         &self.metadata.repairs
     }
@@ -300,7 +325,7 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), OpenError> {
         return Ok(());
     }
     let try_create = || {
-        // Messages are private: nobody else's business.
+        // The directory contains private messages, so only its owner gets access.
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => file::sync_dir(parent),
@@ -310,7 +335,7 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), OpenError> {
     try_create().map_err(OpenError::io(format!("create the data directory {}", path.display())))
 }
 
-/// Before anything is written there.
+/// Fails if `path` is a data directory of upstream WuKongIM. Must be called before anything is written to it.
 fn reject_upstream_data(path: &Path) -> Result<(), OpenError> {
     let any_exists = |names: &[&str]| names.iter().any(|name| path.join(name).exists());
     if any_exists(&UPSTREAM_DB_DIRS) && !any_exists(&[IDENTITY_FILE, IDENTITY_COPY_FILE]) {
@@ -319,12 +344,13 @@ fn reject_upstream_data(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The file `LOCK`, held.
+/// An exclusive `flock` on the `LOCK` file of a data directory. Released on drop.
 #[derive(Debug)]
 pub struct DirLock(File);
 
 impl Drop for DirLock {
-    /// Closing is not enough: a child that another thread has just forked shares the lock until it runs its program.
+    /// Unlocks explicitly. Closing the file is not enough, because a child process that another thread has just forked
+    /// shares the lock until it calls `exec`.
     fn drop(&mut self) {
         let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
     }
@@ -349,7 +375,7 @@ fn lock_exclusively(dir: &Path, mut file: File) -> Result<DirLock, OpenError> {
         Ok(()) => Ok(DirLock(file)),
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let mut text = String::new();
-            // The pid is only there to help; without it the message is still true.
+            // The pid only improves the error message, so a failed read is ignored.
             let _ = file.read_to_string(&mut text);
             let holder = text.strip_prefix("pid ").and_then(|t| t.trim().parse().ok());
             Err(OpenError::Locked { path: dir.to_path_buf(), holder })
@@ -364,7 +390,7 @@ fn create_identity(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Res
         None => ClusterId(random_id()?),
     };
     let identity = Identity { cluster, node, store: StoreId(random_id()?) };
-    // The identity last: it says that the directory is complete.
+    // Write the identity last, because it marks the directory as initialized.
     write_incarnation(path, 0)?;
     write_identity(path, identity, &BootstrapState::Free)?;
     Ok(identity)
@@ -401,10 +427,10 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
     if lines.next() != Some(IDENTITY_HEADER) {
         return Err(bad_file(format!("its first line is not \"{IDENTITY_HEADER}\"")));
     }
-    // The format comes first: a later version may have other lines behind it.
+    // Check the format first, because a later version may have different lines after it.
     let mut field = |name: &str| {
         let value = lines.next().and_then(|l| l.strip_prefix(name)).map(str::trim);
-        value.map(str::to_owned).ok_or_else(|| bad_file(format!("it lacks the line \"{name}\"")))
+        value.map(str::to_owned).ok_or_else(|| bad_file(format!("the line \"{name}\" is missing")))
     };
     let format = field("format")?;
     if !matches!(format.parse(), Ok(STANDALONE_FORMAT | CLUSTER_FORMAT)) {
@@ -415,14 +441,13 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
         });
     }
     let parse_id =
-        |text: String| u128::from_str_radix(&text, 16).map_err(|_| bad_file(format!("\"{text}\" is not an id")));
+        |text: String| u128::from_str_radix(&text, 16).map_err(|_| bad_file(format!("\"{text}\" is not a valid id")));
     let cluster = ClusterId(parse_id(field("cluster")?)?);
     let node = field("node")?;
-    let node = NodeId(node.parse().map_err(|_| bad_file(format!("\"{node}\" is not a node id")))?);
+    let node = NodeId(node.parse().map_err(|_| bad_file(format!("\"{node}\" is not a valid node id")))?);
     let store = StoreId(parse_id(field("store")?)?);
     let bootstrap_state = field("standing").map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
-    let bootstrap_state =
-        bootstrap_state.map_err(|e| bad_file(format!("its standing in the cluster cannot be read: {e}")))?;
+    let bootstrap_state = bootstrap_state.map_err(|e| bad_file(format!("its bootstrap state is invalid: {e}")))?;
     Ok(Some((Identity { cluster, node, store }, bootstrap_state)))
 }
 
@@ -430,7 +455,7 @@ fn read_incarnation(dir: &Path) -> Result<u64, OpenError> {
     let path = dir.join(INCARNATION_FILE);
     let bad_file = |reason: &str| OpenError::BadFile { path: path.clone(), reason: reason.to_owned() };
     let text = file::read_checksummed(&path)?.ok_or_else(|| bad_file("it is missing"))?;
-    text.trim().parse().map_err(|_| bad_file("it does not hold a number"))
+    text.trim().parse().map_err(|_| bad_file("it does not contain a number"))
 }
 
 fn write_incarnation(dir: &Path, value: u64) -> Result<(), OpenError> {

@@ -1,4 +1,4 @@
-//! What can keep a data directory from being opened. Every message says what to do.
+//! Errors that prevent a data directory from being opened. Each message tells the operator what to do.
 
 use crate::cluster_id::ClusterId;
 use std::fmt;
@@ -6,47 +6,116 @@ use std::io;
 use std::path::PathBuf;
 use wukong_api::ids::NodeId;
 
-/// What to do about a store that cannot be mended. An old copy of a member would vote without what it has acknowledged since.
-pub const DATA_LOSS_REMEDY: &str = "In a cluster: keep the folder and never put an older copy in its place; the others serve without this node, which \
-                        cannot be replaced yet. A node that is alone: restore the last backup";
+/// Instructions for the operator when a store cannot be repaired. Has no final period, so that callers can extend the
+/// sentence.
+///
+/// A cluster node must not restart from an older copy, because it would vote without the entries that it acknowledged
+/// after the copy was made.
+pub const DATA_LOSS_REMEDY: &str = "On a cluster node, keep the data directory and never replace it with an older \
+     copy; the other nodes keep serving without this node, which cannot be replaced yet. On a standalone node, \
+     restore the last backup";
 
-/// Why the storage does not start. `Display` gives the cause and the remedy.
+/// The reason why a data directory or its database cannot be opened. `Display` prints the cause and the remedy.
 #[derive(Debug)]
 pub enum OpenError {
-    /// The operating system refused something.
-    Io { operation: String, error: io::Error },
-    /// Another process has the directory.
-    Locked { path: PathBuf, holder: Option<u32> },
-    /// The directory belongs to another node.
-    NodeMismatch { path: PathBuf, stored: NodeId, requested: NodeId },
-    /// The directory belongs to another cluster.
-    ClusterMismatch { path: PathBuf, stored: ClusterId, requested: ClusterId },
-    /// The original server has written there.
-    UpstreamData { path: PathBuf },
-    /// Written by a version that this one cannot read.
-    UnsupportedFormat { path: PathBuf, stored: String, supported: u32 },
-    /// There is none: the folder is missing, or a server never wrote there.
-    NoData { path: PathBuf },
-    /// A restore into it has not ended.
-    RestoreIncomplete { path: PathBuf },
-    /// It is restored and has not served, so it is no node's yet.
-    RestoredNotStarted { path: PathBuf },
-    /// A small file that says whose the data is cannot be understood.
-    BadFile { path: PathBuf, reason: String },
-    /// Acknowledged data is missing or altered. `mend` is what makes it whole again, and `accept` what accepts the loss, where there is
-    /// such a thing.
-    Corrupt { path: PathBuf, reason: String, repair_hint: Option<String>, accept_loss_hint: Option<String> },
-    /// RocksDB does not open for another reason.
-    Rocks { path: PathBuf, reason: String, remedy: &'static str },
+    /// An operating system call failed.
+    Io {
+        /// The failed operation as a verb phrase, such as `read /data/IDENTITY`.
+        operation: String,
+        /// The underlying error.
+        error: io::Error,
+    },
+    /// Another process holds the directory lock.
+    Locked {
+        /// The data directory.
+        path: PathBuf,
+        /// The pid of the lock holder, or `None` if it is unknown.
+        holder: Option<u32>,
+    },
+    /// The directory belongs to a different node than the configured one.
+    NodeMismatch {
+        /// The data directory.
+        path: PathBuf,
+        /// The node id in the `IDENTITY` file.
+        stored: NodeId,
+        /// The configured node id.
+        requested: NodeId,
+    },
+    /// The directory belongs to a different cluster than the configured one.
+    ClusterMismatch {
+        /// The data directory.
+        path: PathBuf,
+        /// The cluster id in the `IDENTITY` file.
+        stored: ClusterId,
+        /// The configured cluster id.
+        requested: ClusterId,
+    },
+    /// The directory contains data of upstream WuKongIM v2, which has an incompatible format.
+    UpstreamData {
+        /// The upstream data directory.
+        path: PathBuf,
+    },
+    /// The directory has a format version that this server cannot read.
+    UnsupportedFormat {
+        /// The data directory.
+        path: PathBuf,
+        /// The format version in the `IDENTITY` file.
+        stored: String,
+        /// The newest format version that this server can read.
+        supported: u32,
+    },
+    /// The directory does not exist, or no server has written to it.
+    NoData {
+        /// The path that was expected to be a data directory.
+        path: PathBuf,
+    },
+    /// A restore into the directory has not finished.
+    RestoreIncomplete {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory was restored, but has no identity yet because no server has started on it.
+    RestoredNotStarted {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A metadata file such as `IDENTITY` is missing or invalid.
+    BadFile {
+        /// The metadata file.
+        path: PathBuf,
+        /// The problem with the file, such as `it has no checksum`.
+        reason: String,
+    },
+    /// Acknowledged data is missing or corrupt.
+    Corrupt {
+        /// The database directory or the corrupt file.
+        path: PathBuf,
+        /// A description of the corruption.
+        reason: String,
+        /// Instructions for a repair without data loss, if one is possible.
+        repair_hint: Option<String>,
+        /// Instructions for starting without the lost data, if that is possible.
+        accept_loss_hint: Option<String>,
+    },
+    /// RocksDB failed to open for a reason other than corruption or a full disk.
+    Rocks {
+        /// The database directory.
+        path: PathBuf,
+        /// RocksDB's error message.
+        reason: String,
+        /// Instructions for the operator.
+        remedy: &'static str,
+    },
 }
 
 impl OpenError {
+    /// Returns a closure for `map_err` that wraps an I/O error together with the failed `operation`.
     pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let operation = operation.into();
         move |error| Self::Io { operation, error }
     }
 
-    /// What is wrong, without what to do about it.
+    /// Returns only the reason for `BadFile`, without the remedy. Returns the full message for other variants.
     pub(crate) fn cause(&self) -> String {
         match self {
             Self::BadFile { reason, .. } => reason.clone(),
@@ -62,13 +131,14 @@ impl fmt::Display for OpenError {
                 write!(f, "cannot {operation}: {error}.")?;
                 match error.kind() {
                     io::ErrorKind::PermissionDenied => {
-                        f.write_str(" Give the user that runs the server the right to write there, or choose another data directory.")
+                        f.write_str(" Give the server's user write permission there, or choose another data directory.")
                     }
                     io::ErrorKind::StorageFull => f.write_str(" Free some space on that disk, then start again."),
-                    io::ErrorKind::ReadOnlyFilesystem => {
-                        f.write_str(" Mount that disk for writing (a disk error may have made it read-only), or choose another data directory.")
-                    }
-                    _ => f.write_str(" If the disk is failing, the system log says so; otherwise choose another data directory."),
+                    io::ErrorKind::ReadOnlyFilesystem => f.write_str(
+                        " Remount the disk read-write (a disk error may have made it read-only), or choose \
+                             another data directory.",
+                    ),
+                    _ => f.write_str(" Check the system log for disk errors, or choose another data directory."),
                 }
             }
             Self::Locked { path, holder } => {
@@ -77,73 +147,77 @@ impl fmt::Display for OpenError {
                     Some(pid) => write!(f, "process {pid}. Stop that process")?,
                     None => f.write_str("another process. Stop that process")?,
                 }
-                f.write_str(", or give this node a data directory of its own. (The lock ends with its process; nothing needs to be deleted.)")
+                f.write_str(
+                    ", or give this node its own data directory. (The lock is released when the process exits; no \
+                     file needs to be deleted.)",
+                )
             }
             Self::NodeMismatch { path, stored, requested } => write!(
                 f,
                 "the data directory {} belongs to node {stored}, but this node is configured as node {requested}. \
-                 Set the node id to {stored}, or give node {requested} a data directory of its own.",
+                 Set the node id to {stored}, or give node {requested} its own data directory.",
                 path.display()
             ),
             Self::ClusterMismatch { path, stored, requested } => write!(
                 f,
-                "the data directory {} belongs to cluster {stored}, but this node is configured for cluster {requested}. \
-                 Start it with --cluster-id {stored}, or give it an empty data directory.",
+                "the data directory {} belongs to cluster {stored}, but this node is configured for cluster \
+                 {requested}. Start it with --cluster-id {stored}, or give it an empty data directory.",
                 path.display()
             ),
             Self::UpstreamData { path } => write!(
                 f,
-                "{} holds the data of a WuKongIM v2 server, which this one cannot read. Nothing there was changed, and version 2 goes on \
-                 with it. Give this server a folder of its own (dataDir, WK_DATADIR, --data-dir).",
+                "{} contains the data of a WuKongIM v2 server, which this server cannot read. Nothing was changed, \
+                 so v2 can still use it. Give this server its own data directory (dataDir, WK_DATADIR, --data-dir).",
                 path.display()
             ),
             Self::UnsupportedFormat { path, stored, supported } => write!(
                 f,
-                "the data directory {} has format {stored}; the newest that this version reads is {supported}. \
-                 Start it with the version that wrote it, or a later one.",
+                "the data directory {} has format {stored}, but this version only supports formats up to \
+                 {supported}. Use the version that wrote it, or a later one.",
                 path.display()
             ),
             Self::NoData { path } => write!(
                 f,
-                "{} holds no data of a server. Name the folder that the server uses (dataDir, WK_DATADIR, --data-dir).",
+                "{} contains no server data. Specify the server's data directory (dataDir, WK_DATADIR, --data-dir).",
                 path.display()
             ),
             Self::RestoreIncomplete { path } => write!(
                 f,
-                "{} holds only a part of a backup. Run the same `wukongim restore` again: it goes on where it ended.",
+                "{} contains an incomplete restore. Run the same `wukongim restore` command again to resume it.",
                 path.display()
             ),
             Self::RestoredNotStarted { path } => write!(
                 f,
-                "{} was restored and has not served yet. Until then `wukongim verify --data-dir` checks it.",
+                "{} was restored, but no server has started on it yet. Check it with `wukongim verify --data-dir` \
+                 instead.",
                 path.display()
             ),
             Self::BadFile { path, reason } => write!(
                 f,
-                "{} cannot be used: {reason}. Restore this file from a copy of the data directory. Without one the store counts as \
-                 lost. {DATA_LOSS_REMEDY}.",
+                "{} cannot be used: {reason}. Restore this file from a copy of the data directory. Without a copy, \
+                 treat the store as lost. {DATA_LOSS_REMEDY}.",
                 path.display()
             ),
             Self::Corrupt { path, reason, repair_hint, accept_loss_hint } => {
                 write!(
                     f,
-                    "the data in {} is damaged: {reason}. The node does not start, because it could deny what it has acknowledged. \
-                     Keep a copy of the folder and check the disk.",
+                    "the data in {} is corrupt: {reason}. The node will not start, because acknowledged writes may \
+                     be missing. Make a copy of the data directory and check the disk.",
                     path.display()
                 )?;
                 if let Some(hint) = repair_hint {
-                    write!(f, " Nothing is lost if this can be done: {hint}. If it cannot:")?;
+                    write!(f, " To repair it without data loss, {hint}. If that is not possible, do the following.")?;
                 }
                 write!(f, " {DATA_LOSS_REMEDY}")?;
                 match accept_loss_hint {
                     Some(hint) => {
-                        write!(f, ", or, if that is older than what would be lost here, accept the loss: {hint}.")
+                        write!(f, ". If the backup would lose more data, accept the loss instead: {hint}.")
                     }
                     None => f.write_str("."),
                 }
             }
             Self::Rocks { path, reason, remedy } => {
-                write!(f, "the database in {} does not open: {reason}. {remedy}", path.display())
+                write!(f, "failed to open the database in {}: {reason}. {remedy}", path.display())
             }
         }
     }

@@ -1,16 +1,24 @@
-//! Small files that are replaced as a whole: after a power cut there is the old one or the new one.
+//! Helpers for small metadata files: atomic replacement and checksums.
+//!
+//! After a power loss, a replaced file has either its old or its new contents.
 
 use crate::error::OpenError;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-/// Makes creations and renames in a directory durable.
+/// Syncs the directory `path`, which makes file creations, renames and deletions in it durable.
+///
+/// # Errors
+/// Fails if the directory cannot be opened or synced.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Writes `name` in `dir`, durably and in one step.
+/// Atomically and durably replaces the file `name` in `dir`, by renaming the temporary file `<name>.tmp`.
+///
+/// # Errors
+/// Returns [`OpenError::Io`] if a write, sync or rename fails.
 pub fn write_atomic(dir: &Path, name: &str, content: &[u8]) -> Result<(), OpenError> {
     let write = || {
         let tmp_path = dir.join(format!("{name}.tmp"));
@@ -23,12 +31,17 @@ pub fn write_atomic(dir: &Path, name: &str, content: &[u8]) -> Result<(), OpenEr
     write().map_err(OpenError::io(format!("write {}", dir.join(name).display())))
 }
 
-/// The text below its checksum line, for files that people read.
+/// Returns `body` followed by a line with its CRC-32, such as `crc 0a1b2c3d`. Used for human-readable files.
 pub fn append_checksum(body: &str) -> String {
     format!("{body}crc {:08x}\n", crc32fast::hash(body.as_bytes()))
 }
 
-/// Reads a sealed text; `None` when there is no such file.
+/// Reads a file that was written with [`append_checksum`] and returns the text without the checksum line. Returns
+/// `None` if the file does not exist.
+///
+/// # Errors
+/// Returns [`OpenError::BadFile`] if the file is not UTF-8 or its checksum is missing or wrong, and [`OpenError::Io`]
+/// if the read fails.
 pub fn read_checksummed(path: &Path) -> Result<Option<String>, OpenError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -36,7 +49,7 @@ pub fn read_checksummed(path: &Path) -> Result<Option<String>, OpenError> {
         Err(e) => return Err(OpenError::io(format!("read {}", path.display()))(e)),
     };
     let bad_file = |reason: &str| OpenError::BadFile { path: path.to_path_buf(), reason: reason.to_owned() };
-    let text = String::from_utf8(bytes).map_err(|_| bad_file("it is not text"))?;
+    let text = String::from_utf8(bytes).map_err(|_| bad_file("it is not valid UTF-8"))?;
     let at = text.rfind("crc ").ok_or_else(|| bad_file("it has no checksum"))?;
     if append_checksum(&text[..at]) != text {
         return Err(bad_file("its checksum does not match its content"));

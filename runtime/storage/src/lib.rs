@@ -1,8 +1,10 @@
-//! The storage of a node: one data directory, one RocksDB, and one thread that writes and syncs for all shards.
+//! The storage of a node: one data directory, one RocksDB database, and one thread that writes and syncs for all
+//! shards.
 //!
-//! docs/internals/storage.md lists the guarantees under "What the storage thread promises". A `Persist` of class `Sync` completes
-//! only after a sync that covers it. A `Load` sees every `Persist` that the same shard started earlier. After a failed
-//! write or sync, every later `Persist` fails and the process must exit.
+//! A `Persist` is a write batch from a shard, and a `Load` is a set of reads. docs/internals/storage.md lists the
+//! guarantees. A `Persist` of class `Sync` completes only after a sync that covers it. A `Load` sees every `Persist`
+//! that the same shard started earlier. After a failed write or sync, every later `Persist` fails and the process must
+//! exit.
 //!
 //! Simulations do not use this crate; they use a simulated disk.
 

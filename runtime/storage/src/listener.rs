@@ -1,8 +1,10 @@
-//! What RocksDB's own threads run into, told to us before it decides what follows from it.
+//! A RocksDB `EventListener` that intercepts background errors and tracks running compactions.
 //!
-//! A compaction that meets a damaged block makes RocksDB refuse every write from then on: one block of one channel would end the
-//! node, and again after each start. So the error is taken from it here where nothing is lost by going on. The crate `rocksdb`
-//! does not reach this part of the library; these few calls are all the `unsafe` of the server.
+//! By default, RocksDB rejects all writes after a compaction reads a corrupt block. One corrupt block in one channel
+//! would then stop the node, and stop it again after every restart. The listener clears the error when continuing loses
+//! no data.
+//!
+//! The `rocksdb` crate does not expose this API, so the module calls the C API with `unsafe`.
 
 use crate::compactions::RunningCompactions;
 use librocksdb_sys as ffi;
@@ -15,11 +17,13 @@ use std::ptr;
 use std::slice;
 use std::sync::Arc;
 
-/// RocksDB's number for what a thread was doing.
+/// RocksDB's `BackgroundErrorReason::kCompaction`.
 const REASON_COMPACTION: u32 = 1;
 
-/// Told what went wrong in a compaction, on the thread that did it. True: RocksDB forgets it and tries again in a second; false: it
-/// takes no write any more.
+/// A callback that receives the message of a compaction error, on the compaction thread.
+///
+/// If it returns true, the error is cleared and RocksDB retries after one second. If it returns false, RocksDB rejects
+/// all further writes.
 pub type OnCompactionError = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 struct ListenerState {
@@ -27,12 +31,14 @@ struct ListenerState {
     compactions: Arc<RunningCompactions>,
 }
 
-/// Tells `on_error` of the errors of every database that is opened with these options, and `merges` of its merges.
+/// Adds a listener to every database that is opened with `options`. The listener passes compaction errors to `on_error`
+/// and records running compactions in `compactions`.
 pub fn add_event_listener(options: &mut Options, on_error: OnCompactionError, compactions: Arc<RunningCompactions>) {
     let state = Box::into_raw(Box::new(ListenerState { on_error, compactions }));
-    // SAFETY: the listener owns `state` until `drop_state`, which it calls once, when the last database and the last options that
-    // know it are gone. The options own the listener from the second call on. Each callback has the signature that it is called
-    // with, and all of them are given: the library calls them without looking.
+    // SAFETY: The listener owns `state` and calls `drop_state` exactly once, after the last database and options that
+    // reference the listener are dropped. `rocksdb_options_add_eventlistener` transfers ownership of the listener to
+    // `options`. Every callback has the signature that RocksDB expects. None is null, because RocksDB calls them
+    // without a null check.
     unsafe {
         let listener = ffi::rocksdb_eventlistener_create(
             state.cast::<c_void>(),
@@ -53,7 +59,7 @@ pub fn add_event_listener(options: &mut Options, on_error: OnCompactionError, co
 }
 
 unsafe extern "C" fn drop_state(state: *mut c_void) {
-    // SAFETY: it is what `listen` made, and nobody calls back after this.
+    // SAFETY: `state` is the box leaked by `add_event_listener`, and no callback runs after this one.
     drop(unsafe { Box::from_raw(state.cast::<ListenerState>()) });
 }
 
@@ -62,8 +68,9 @@ unsafe extern "C" fn on_background_error(state: *mut c_void, reason: u32, status
         return;
     }
     let mut text: *mut c_char = ptr::null_mut();
-    // SAFETY: `status` is RocksDB's for as long as this call lasts. `text` stays null or becomes a C string of ours, freed by the
-    // library that made it. `state` is what `listen` made; it is only read, and may be shared between threads.
+    // SAFETY: `status` is valid for the duration of this call. `text` either stays null or receives a C string that
+    // this function owns and frees with `rocksdb_free`. `state` points to the live `ListenerState` from
+    // `add_event_listener`, which is `Sync` and only accessed by shared reference.
     unsafe {
         ffi::rocksdb_status_ptr_get_error(status, &raw mut text);
         if text.is_null() {
@@ -72,7 +79,8 @@ unsafe extern "C" fn on_background_error(state: *mut c_void, reason: u32, status
         let error = CStr::from_ptr(text).to_string_lossy().into_owned();
         ffi::rocksdb_free(text.cast::<c_void>());
         let state = &*state.cast::<ListenerState>();
-        // A panic must not run through C++; the hook has told it, and in the server it has ended the process.
+        // A panic must not unwind through C++. The panic hook has already reported it, and in the server it has also
+        // terminated the process.
         if catch_unwind(AssertUnwindSafe(|| (state.on_error)(&error))).unwrap_or(false) {
             ffi::rocksdb_reset_status(status);
         }
@@ -86,7 +94,8 @@ unsafe extern "C" fn on_compaction_begin(
     _: *mut ffi::rocksdb_t,
     info: *const ffi::rocksdb_compactionjobinfo_t,
 ) {
-    // SAFETY: `info` is RocksDB's for as long as this call lasts, and so are the names in it. `state` as above.
+    // SAFETY: `info` and the file names in it are valid for the duration of this call. `state` points to the live
+    // `ListenerState` from `add_event_listener`.
     unsafe {
         let input_file_bytes = |n| {
             let mut size = 0;
@@ -104,7 +113,8 @@ unsafe extern "C" fn on_compaction_completed(
     _: *mut ffi::rocksdb_t,
     info: *const ffi::rocksdb_compactionjobinfo_t,
 ) {
-    // SAFETY: as above.
+    // SAFETY: `info` is valid for the duration of this call. `state` points to the live `ListenerState` from
+    // `add_event_listener`.
     unsafe { (*state.cast::<ListenerState>()).compactions.on_completed(ffi::rocksdb_compactionjobinfo_job_id(info)) };
 }
 

@@ -1,34 +1,38 @@
-//! Sizes and times of the storage, and the faults that tests switch on.
+//! Storage configuration, including fault injection for tests.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
-/// How the storage uses memory, files and time.
+/// Memory, file, thread and timing settings of the storage.
 #[derive(Clone, Debug)]
 pub struct StorageOptions {
-    /// Cache of blocks, indexes and filters, shared by all families.
+    /// Capacity of the block cache, which holds the data, index and filter blocks of all column families.
     pub block_cache_bytes: usize,
-    /// Rows not yet in tables, all families together; beyond it the fullest family is flushed.
+    /// Maximum total size of the memtables of all column families (`db_write_buffer_size`). Exceeding it triggers a
+    /// flush.
     pub write_buffer_bytes: usize,
-    /// Size of the WAL beyond which its oldest families are flushed: bounds the time of a start after a crash.
+    /// Maximum total size of the WAL (`max_total_wal_size`). Above it, the column families with the oldest data are
+    /// flushed. This bounds the recovery time after a crash.
     pub wal_bytes: u64,
-    /// Table files that RocksDB keeps open; cut to a quarter of what the process may open.
+    /// Maximum number of SST files that RocksDB keeps open. Capped at a quarter of the process's file descriptor limit,
+    /// but never below 64.
     pub open_files: u64,
-    /// Threads of RocksDB that flush and compact, with low priority.
+    /// Number of low-priority RocksDB threads for flushes and compactions. At least 2 are used.
     pub background_jobs: u8,
-    /// Threads that answer loads which memory cannot answer.
+    /// Number of threads for loads that cannot be served inline from memory. At least 1 is used.
     pub reader_threads: u8,
-    /// How long a lazy write may wait for another write to be synced with.
+    /// Maximum time that a lazy persist waits to share a sync with another persist.
     pub lazy_delay_max: Duration,
-    /// Writes that may wait. The core bounds what it starts, so beyond this there is a bug, and memory would grow without
-    /// end: the process is stopped.
+    /// Maximum number of persists in the write queue. The core limits its own writes, so exceeding this is a bug. The
+    /// process then panics instead of using unbounded memory.
     pub queue_ops_max: usize,
-    /// The same in bytes.
+    /// Maximum total size of the persists in the write queue. Exceeding it also causes a panic.
     pub queue_bytes_max: usize,
-    /// Free space below which the shards are told to take nothing new; 0: they never are.
+    /// Free disk space below which the shards reject new messages and changes. 0 disables the reserve.
     pub reserve_bytes: u64,
+    /// Injected disk faults, for tests only.
     pub faults: FaultInjection,
 }
 
@@ -50,18 +54,19 @@ impl Default for StorageOptions {
     }
 }
 
-/// Faults for tests of the whole server, set from hidden flags. None of them is on by default.
+/// Disk faults for end-to-end tests, set by hidden command-line flags. All are off by default.
 #[derive(Clone, Debug, Default)]
 pub struct FaultInjection {
-    /// Complete without syncing. The control of the power-cut test: with it, that test must find lost messages. The floor
-    /// stays true: it does not move.
+    /// If true, persists complete without a sync, and the synced sequence number does not advance.
+    ///
+    /// This is the negative control for the power loss test, which must detect lost messages when it is set.
     pub unsafe_no_sync: bool,
-    /// While this file exists no sync begins: a stalled disk.
+    /// Simulates a stalled disk: syncs block while this file exists.
     pub stall: Option<PathBuf>,
-    /// Each sync takes this much longer: a slow disk.
+    /// Simulates a slow disk: this delay is added to every sync.
     pub sync_delay: Duration,
-    /// While this file exists a sync fails: a broken disk.
+    /// Simulates a broken disk: syncs fail while this file exists.
     pub fail_sync: Option<PathBuf>,
-    /// While this file exists, the number in it is what is free on the disk, in bytes.
+    /// Overrides the measured free disk space with the number of bytes written in this file, while the file exists.
     pub free_space: Option<PathBuf>,
 }

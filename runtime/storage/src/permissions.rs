@@ -1,33 +1,38 @@
-//! What the server writes is for its owner only. New files are so by the umask of the process; this is for those that an older version
-//! wrote, or somebody copied here.
+//! Restricts the files in the data directory to their owner.
+//!
+//! The process's umask already does this for new files. This module fixes files that were written by an older version
+//! or copied into the directory.
 
 use rustix::fs::{FileType, Mode, OFlags, fchmod, fstat, open};
 use rustix::io::Errno;
 use std::fs;
 use std::path::Path;
 
-/// What others may do to a file.
+/// The permission bits for group and others.
 const GROUP_AND_OTHER_BITS: Mode = Mode::RWXG.union(Mode::RWXO);
 
-/// Closes our files in a data directory to others: those of these names, and all in the folder `db`. The directory itself is left as it
-/// is, because an operator may have made it, and so is whatever belongs to another user.
+/// Removes group and other permissions from the files `names` in `dir`, and from the subdirectory `db` and its entries.
+///
+/// `dir` itself is not changed, because an operator may have created it. Files owned by another user are not changed
+/// either.
 pub fn restrict_to_owner(dir: &Path, names: &[&str], db: &str) {
     let db = dir.join(db);
     let entries = |parent: &Path| fs::read_dir(parent).into_iter().flatten().flatten().map(|entry| entry.path());
-    // Not through a link, which leads to somebody else's place.
+    // Do not follow a symlink, which may point outside the data directory.
     let db_files = fs::symlink_metadata(&db).is_ok_and(|m| m.is_dir()).then(|| entries(&db)).into_iter().flatten();
     let own_paths = names.iter().map(|name| dir.join(name)).chain([db.clone()]).chain(db_files);
     let changed = own_paths.filter(|path| restrict_file(path) == Ok(true)).count();
     if changed > 0 {
         tracing::warn!(
-            "files of the server in {} could be read by other users of this machine: {changed} modes were changed, so that they \
-             cannot any more",
-            dir.display()
+            dir = %dir.display(),
+            files = changed,
+            "data files could be read by other users of this host; restricted their permissions to the owner"
         );
     }
 }
 
-/// False: there was nothing to change, or it is not ours to change.
+/// Removes group and other permissions from `path`. Returns false if there were none, or if `path` is not a regular
+/// file or directory owned by this user.
 fn restrict_file(path: &Path) -> Result<bool, Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = open(path, flags, Mode::empty())?;

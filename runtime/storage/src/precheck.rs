@@ -1,5 +1,6 @@
-//! Whether the data of a directory may be served: one judgement for `wukongim run` and `wukongim check-data`, so that neither finds
-//! what the other one does not. Nothing is written here.
+//! Integrity checks that run before RocksDB opens the database. They never modify the database.
+//!
+//! `wukongim run` and `wukongim check-data` share these checks, so both commands always detect the same problems.
 
 use crate::corruption::{self, RAISE_FD_LIMIT_HINT, classify_error_text};
 use crate::error::OpenError;
@@ -13,15 +14,16 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use wukong_api::error::StoreFault;
 
-/// What is known before RocksDB looks at its files.
+/// The results of the checks that run before RocksDB opens the database.
 #[derive(Debug)]
 pub struct PrecheckReport {
-    /// None: there is no floor file.
+    /// The synced sequence number, or `None` if its file does not exist.
     pub synced_seq: Option<u64>,
     pub wal: wal::WalReport,
 }
 
-/// Judges all that RocksDB itself does not, or does wrongly.
+/// Checks for corruption that RocksDB does not detect or does not handle correctly: in the WAL and in the `CURRENT`
+/// file.
 pub fn check_before_open(db: &Path, synced_seq_path: &Path) -> Result<PrecheckReport, OpenError> {
     let synced_seq = SyncedSeqFile::peek(synced_seq_path)?;
     let min_seq = synced_seq.unwrap_or(0);
@@ -30,8 +32,9 @@ pub fn check_before_open(db: &Path, synced_seq_path: &Path) -> Result<PrecheckRe
     Ok(PrecheckReport { synced_seq, wal })
 }
 
-/// `CURRENT` names the manifest, which names all tables. Without it RocksDB would begin an empty database in this place, and remove
-/// the tables that it does not know.
+/// Checks that `CURRENT` names an existing `MANIFEST` file, which in turn lists all SST files.
+///
+/// Without `CURRENT`, RocksDB would create an empty database and delete the existing SST files as unreferenced.
 fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<(), OpenError> {
     let list = || -> io::Result<Vec<String>> {
         fs::read_dir(db)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
@@ -46,41 +49,44 @@ fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Res
     let path = db.join("CURRENT");
     let reason = match fs::read_to_string(&path) {
         Ok(text) if text.strip_suffix('\n').is_some_and(|name| names.iter().any(|n| n == name)) => return Ok(()),
-        Ok(_) => "it does not name a file that is there",
+        Ok(_) => "it does not name an existing file",
         Err(e) if e.kind() == io::ErrorKind::NotFound => "it is missing",
-        Err(e) if e.kind() == io::ErrorKind::InvalidData => "it is not text",
+        Err(e) if e.kind() == io::ErrorKind::InvalidData => "it is not valid UTF-8",
         Err(e) => return Err(OpenError::io(format!("read {}", path.display()))(e)),
     };
     let has_data_files =
         names.iter().any(|name| [".sst", ".blob", ".log"].iter().any(|extension| name.ends_with(extension)));
     if !has_data_files && reason == "it is missing" {
-        // A first start that was interrupted; or everything is gone.
+        // Either the first start was interrupted, or all files were lost. The synced sequence number shows which.
         return synced_seq::check_no_data_loss(db, synced_seq_path, synced_seq, 0);
     }
     let newest = names.iter().filter(|name| name.starts_with("MANIFEST-")).max();
     Err(OpenError::Corrupt {
         path: db.to_path_buf(),
         reason: format!("{} cannot be used: {reason}", path.display()),
-        repair_hint: newest
-            .map(|name| format!("write the name of the newest manifest into it: echo {name} > {}", path.display())),
+        repair_hint: newest.map(|name| {
+            format!("write the name of the newest MANIFEST file into CURRENT: echo {name} > {}", path.display())
+        }),
         accept_loss_hint: None,
     })
 }
 
-/// Opens the database to be read, as the next start finds it: without the record that this cuts off. For that a copy of a part of the
-/// log may have to lie below `scratch` for a moment.
+/// Opens the database read-only, in the state that the next start would recover.
+///
+/// If the WAL has a `torn` tail, RocksDB reads a temporary copy of the WAL without that tail. The copy is created under
+/// `scratch`.
 pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Result<Rocks, OpenError> {
     let open =
         |wal_dir| Rocks::open_read_only(db, &StorageOptions::default(), wal_dir).map_err(|e| to_open_error(db, &e));
     let Some(torn) = torn else { return open(None) };
-    let operation = || format!("copy the log to a folder in {}", scratch.display());
+    let operation = || format!("copy the WAL to a temporary directory in {}", scratch.display());
     let tmp_dir = TempDir::new(scratch).map_err(OpenError::io(operation()))?;
     torn.copy_valid_wal(&tmp_dir.0).map_err(OpenError::io(operation()))?;
-    // What it holds is in memory then.
+    // The open replays the WAL into memtables, so the copy can be deleted afterwards.
     open(Some(&tmp_dir.0))
 }
 
-/// A folder that goes with its owner.
+/// A temporary directory that is deleted on drop.
 struct TempDir(PathBuf);
 
 impl TempDir {
@@ -88,7 +94,7 @@ impl TempDir {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|e| io::Error::other(e.to_string()))?;
         let path = parent.join(format!("wukongim-check-{:016x}", u64::from_be_bytes(random)));
-        // Messages are private.
+        // The WAL contains private messages, so only the owner gets access.
         DirBuilder::new().mode(0o700).create(&path)?;
         Ok(Self(path))
     }
@@ -100,7 +106,7 @@ impl Drop for TempDir {
     }
 }
 
-/// RocksDB does not open.
+/// Converts an error from opening RocksDB into an `OpenError` with a suitable remedy.
 pub fn to_open_error(db: &Path, error: &rocksdb::Error) -> OpenError {
     let text = error.to_string();
     match classify_error_text(&text) {
@@ -114,12 +120,15 @@ pub fn to_open_error(db: &Path, error: &rocksdb::Error) -> OpenError {
         StoreFault::Io if !is_missing(&text) => OpenError::Rocks {
             path: db.to_path_buf(),
             reason: text,
-            remedy: "Look at the system log for errors of the disk, and whether this user may read and write all files there.",
+            remedy: "Check the system log for disk errors, and check that this user can read and write all files in \
+                that \
+                 directory.",
         },
         StoreFault::Io | StoreFault::Corrupt => {
             let repair_hint = corruption::error_file(&text).map(|file| {
                 format!(
-                    "put {file} back from any copy of the folder that holds it in the size it had: tables never change"
+                    "restore {file} from any copy of the data directory that has it with its original size (SST and \
+                     blob files are immutable)"
                 )
             });
             OpenError::Corrupt { path: db.to_path_buf(), reason: text, repair_hint, accept_loss_hint: None }
@@ -127,6 +136,7 @@ pub fn to_open_error(db: &Path, error: &rocksdb::Error) -> OpenError {
     }
 }
 
+/// Returns whether a RocksDB error message reports a missing file or column family.
 fn is_missing(error: &str) -> bool {
     ["No such file", "NotFound", "Not found", "not found", "Invalid argument: Column famil"]
         .iter()

@@ -1,4 +1,7 @@
-//! What waits for the storage thread: persists of all shards in one order, and loads that must see some of them first.
+//! The queue between the shards and the storage thread.
+//!
+//! It holds the persists of all shards in FIFO order, and the loads that are blocked until some of these persists are
+//! written. The storage thread removes persists in rounds; each round is one group commit.
 
 use crate::stats::Stats;
 use std::collections::VecDeque;
@@ -8,11 +11,13 @@ use wukong_api::PersistClass;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_api::store::{Load, WriteBatch};
 
-/// Bytes of one round; more waits for the next one, so that a pile after a stall does not become one huge batch.
+/// Maximum size of one round, so that the backlog after a disk stall does not become one huge batch. A single larger
+/// persist gets its own round.
 const ROUND_BYTES_MAX: usize = 32 << 20;
-/// Lazy bytes that do not wait any longer.
+/// Queue size above which lazy persists are written without further delay.
 const LAZY_BYTES_MAX: usize = 1 << 20;
 
+/// A queued write batch from one shard.
 pub struct Persist {
     pub shard: ShardId,
     pub op: OpId,
@@ -20,20 +25,21 @@ pub struct Persist {
     pub class: PersistClass,
 }
 
-/// A load that must see persists which are not written yet.
+/// A load that must see persists that are not written yet.
 pub struct BlockedLoad {
     pub shard: ShardId,
     pub op: OpId,
     pub load: Load,
-    /// How many persists of its shard must be written first.
+    /// The number of persists of `shard`, counted since startup, that must be written before the load runs.
     pub persists_required: u64,
 }
 
-/// Locks, also after a panic elsewhere: a panic of the storage ends the process anyway.
+/// Locks `mutex` and ignores poisoning, because a panic in a storage thread aborts the process anyway.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// A multi-producer queue of persists and blocked loads, consumed by the storage thread.
 pub struct WriteQueue {
     inner: Mutex<Inner>,
     wake: Condvar,
@@ -44,17 +50,20 @@ pub struct WriteQueue {
 #[derive(Default)]
 struct Inner {
     persists: VecDeque<Persist>,
-    /// Persists since the start.
+    /// The total number of persists queued since startup.
     enqueued: u64,
+    /// The total size of `persists`.
     bytes: usize,
-    /// Persists in the queue that are not lazy.
+    /// The number of queued persists of class `Sync`.
     sync_persists: usize,
-    /// When the oldest of a queue of lazy ones came.
+    /// The arrival time of the first lazy persist since the queue was last empty.
     lazy_since: Option<Instant>,
     loads: Vec<BlockedLoad>,
-    /// The storage thread waits, and nobody has woken it yet.
+    /// Whether the storage thread is waiting and has not been notified yet.
     asleep: bool,
+    /// Whether `stop` was called.
     stopping: bool,
+    /// Whether the queue was drained after `stop`. New operations are then rejected.
     closed: bool,
 }
 
@@ -63,26 +72,26 @@ impl WriteQueue {
         Self { inner: Mutex::default(), wake: Condvar::new(), ops_max, bytes_max }
     }
 
-    /// Gives the persist back when the storage has ended.
-    pub fn push_persist(&self, push_persist: Persist, stats: &Stats) -> Result<(), Persist> {
+    /// Queues a persist. Returns the persist as an error if the queue is closed.
+    pub fn push_persist(&self, persist: Persist, stats: &Stats) -> Result<(), Persist> {
         let mut inner = lock(&self.inner);
         if inner.closed {
-            return Err(push_persist);
+            return Err(persist);
         }
-        inner.bytes += push_persist.batch.bytes();
-        match push_persist.class {
+        inner.bytes += persist.batch.bytes();
+        match persist.class {
             PersistClass::Sync => inner.sync_persists += 1,
             PersistClass::Lazy => {
                 inner.lazy_since.get_or_insert_with(Instant::now);
             }
         }
-        inner.persists.push_back(push_persist);
+        inner.persists.push_back(persist);
         inner.enqueued += 1;
-        // The core bounds what it starts. Beyond these numbers it does not, and memory would grow until the system kills
-        // some process: better this one, now, with a reason.
+        // The core limits its own writes, so exceeding these limits is a bug. Panic with a clear message now, before
+        // memory grows until the OOM killer picks some process.
         assert!(
             inner.persists.len() <= self.ops_max && inner.bytes <= self.bytes_max,
-            "{} writes of {} bytes wait for the disk: more than the core may start",
+            "write queue over its limit ({} persists, {} bytes): a writer skipped the backpressure check",
             inner.persists.len(),
             inner.bytes
         );
@@ -91,23 +100,21 @@ impl WriteQueue {
         Ok(())
     }
 
-    /// Gives the load back when the storage has ended, or when it is `ready` by now. That is asked under the lock: a load that
-    /// came just after the storage thread took those of its round would otherwise wait for that round's sync.
-    pub fn push_load(
-        &self,
-        push_load: BlockedLoad,
-        is_ready: impl Fn(&BlockedLoad) -> bool,
-    ) -> Result<(), BlockedLoad> {
+    /// Queues a blocked load. Returns the load as an error if the queue is closed or if `is_ready` is already true.
+    ///
+    /// `is_ready` is evaluated under the lock. Otherwise a load that arrives just after the storage thread has released
+    /// the loads of a round would have to wait for that round's sync.
+    pub fn push_load(&self, load: BlockedLoad, is_ready: impl Fn(&BlockedLoad) -> bool) -> Result<(), BlockedLoad> {
         let mut inner = lock(&self.inner);
-        if inner.closed || is_ready(&push_load) {
-            return Err(push_load);
+        if inner.closed || is_ready(&load) {
+            return Err(load);
         }
-        inner.loads.push(push_load);
+        inner.loads.push(load);
         self.wake(inner);
         Ok(())
     }
 
-    /// Lazy persists wait no longer. Returns how many persists have come since the start.
+    /// Makes all queued lazy persists due immediately. Returns the total number of persists queued since startup.
     pub fn flush_now(&self) -> u64 {
         let mut inner = lock(&self.inner);
         let previous_class =
@@ -118,15 +125,17 @@ impl WriteQueue {
         enqueued
     }
 
-    /// What waits is still served, then `take` ends.
+    /// Starts shutdown. `next_round` returns the remaining operations and then `None`.
     pub fn stop(&self) {
         let mut inner = lock(&self.inner);
         inner.stopping = true;
         self.wake(inner);
     }
 
-    /// Wakes the storage thread if it sleeps. It looks itself whether something is due: a wake too many happens only for the
-    /// lazy persists that come to an idle thread, and the first of them must set its timer.
+    /// Wakes the storage thread if it is waiting.
+    ///
+    /// The thread itself checks whether a round is due. Only lazy persists cause a wakeup without a round, and the
+    /// first of them needs that wakeup to start the timer.
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
         let wake = std::mem::take(&mut inner.asleep);
         drop(inner);
@@ -135,8 +144,9 @@ impl WriteQueue {
         }
     }
 
-    /// Waits until something is due and takes the persists of one round. Lazy ones wait for others, up to `hold`. `None`
-    /// after `stop`, when nothing is left.
+    /// Blocks until a round is due and returns its persists. Lazy persists wait up to `lazy_delay` for other persists.
+    ///
+    /// Returns `None` after `stop`, once the queue is empty.
     pub fn next_round(&self, lazy_delay: Duration, stats: &Stats) -> Option<Vec<Persist>> {
         let mut inner = lock(&self.inner);
         loop {
@@ -161,14 +171,14 @@ impl WriteQueue {
         Some(round)
     }
 
-    /// Takes the loads for which `ready` holds.
+    /// Removes and returns the blocked loads for which `is_ready` is true.
     pub fn take_loads(&self, is_ready: impl Fn(&BlockedLoad) -> bool) -> Vec<BlockedLoad> {
         lock(&self.inner).loads.extract_if(.., |load| is_ready(load)).collect()
     }
 }
 
 impl Inner {
-    /// `None`: not before something comes.
+    /// Returns the time until the next round is due, or `None` if the queue is empty.
     fn due_in(&self, now: Instant, lazy_delay: Duration) -> Option<Duration> {
         if self.stopping || self.sync_persists > 0 || !self.loads.is_empty() || self.bytes > LAZY_BYTES_MAX {
             return Some(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! RocksDB: how it is opened, and how the core's batches become one of its own.
+//! The RocksDB wrapper: database and column family options, batch writes, WAL syncs and compaction controls.
 
 use crate::compactions::RunningCompactions;
 use crate::listener::{self, OnCompactionError};
@@ -17,40 +17,47 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use wukong_api::store::{Family, Write, WriteBatch};
 
 const MIB: usize = 1 << 20;
-/// Of the families that every message adds to, a memtable of this size takes new rows, and as many as this are flushed together: a
-/// row finds its place among few that the processor's caches hold, and what reaches the disk is as large as it was.
+/// Number of memtables that are flushed together in the `log` and `index` column families, which every message writes
+/// to.
+///
+/// Each memtable is smaller by the same factor. Inserts are faster because a small memtable fits the CPU caches better,
+/// while the flushed SST files keep their size.
 const MEMTABLES_PER_FLUSH: i32 = 8;
-/// Values from this size on live in blob files, so that compaction does not copy them.
+/// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
 
-/// All tables of the log are merged into one when the newer ones have so many per cent of the oldest one's size.
+/// `max_size_amplification_percent` of the `log` column family. All of its SST files are compacted together when the
+/// newer files reach this percentage of the size of the oldest file.
 const SIZE_AMPLIFICATION_PERCENT: u32 = 100;
 
-/// An open database.
+/// An open RocksDB database with all column families.
 pub struct Rocks {
     db: DB,
     sst_file_manager: SstFileManager,
     compactions: Arc<RunningCompactions>,
-    /// There is not room on the disk for all tables twice.
+    /// Whether the free space above the reserve is too small for a second copy of all SST files.
     low_on_space: AtomicBool,
 }
 
-/// Gauges of RocksDB itself.
+/// Current values of RocksDB properties, exported as metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RocksGauges {
+    /// Memory used by the block cache (`rocksdb.block-cache-usage`).
     pub block_cache_bytes: u64,
+    /// Memory used by the active and unflushed memtables of all column families.
     pub memtable_bytes: u64,
-    /// Size of tables and blobs on disk.
+    /// Total size of the live SST and blob files.
     pub live_bytes: u64,
-    /// Not 0: writes wait because compaction is behind.
+    /// 1 if RocksDB has stopped writes because background work is behind (`rocksdb.is-write-stopped`), otherwise 0.
     pub writes_stopped: u64,
-    /// Size of the tables that are being merged.
+    /// Total size of the input files of running compactions.
     pub compacting_bytes: u64,
 }
 
-/// What a batch held.
+/// The size of a written RocksDB batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteStats {
+    /// The number of puts, deletes and range deletes.
     pub rows: u64,
     pub bytes: u64,
 }
@@ -62,7 +69,7 @@ impl Rocks {
         let compactions = Arc::<RunningCompactions>::default();
         listener::add_event_listener(&mut db, on_error, Arc::clone(&compactions));
         let sst_file_manager = SstFileManager::new(&mut db);
-        // Merges begin as soon as it is open.
+        // Set the space limit first, because compactions can start as soon as the database is open.
         if let Ok(space) = free_space(path) {
             sst_file_manager.set_free_space(space.available, options.reserve_bytes);
         }
@@ -70,14 +77,14 @@ impl Rocks {
         lower_flush_priority();
         let rocks = Self { db, sst_file_manager, compactions, low_on_space: AtomicBool::new(false) };
         for family in [Family::Log, Family::Index] {
-            // Not before: what is recovered from the WAL would become a small file for each.
+            // Shrink the memtables only after the open. Otherwise WAL recovery would flush many small SST files.
             let size = (write_buffer_size(family) / MEMTABLES_PER_FLUSH as usize).to_string();
             rocks.db.set_options_cf(rocks.cf_handle(family), &[("write_buffer_size", &size)])?;
         }
         Ok(rocks)
     }
 
-    /// Opens a database to be read: its folder is left as it is. `log`: where its log is, if not there.
+    /// Opens a database without modifying its directory. If `wal_dir` is given, the WAL is read from there.
     pub fn open_read_only(
         path: &Path,
         options: &StorageOptions,
@@ -99,11 +106,11 @@ impl Rocks {
         &self.db
     }
 
-    pub fn cf_handle(&self, cf_handle: Family) -> &ColumnFamily {
-        self.db.cf_handle(cf_handle.name()).expect("all families were opened")
+    pub fn cf_handle(&self, family: Family) -> &ColumnFamily {
+        self.db.cf_handle(family.name()).expect("all column families are opened with the database")
     }
 
-    /// Writes the batches as one, in order, to the WAL and memory. Not synced.
+    /// Writes `batches` in order as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
     pub fn write<'a>(
         &self,
         batches: impl Iterator<Item = &'a WriteBatch> + Clone,
@@ -115,7 +122,7 @@ impl Rocks {
             match write {
                 Write::Put { family, key, value } => combined.put_cf(families[family as usize], key, value),
                 Write::Delete { family, key } => combined.delete_cf(families[family as usize], key),
-                // RocksDB refuses a range whose end comes first, after it has written it to the WAL.
+                // Skip empty ranges. RocksDB rejects an inverted range only after it has written it to the WAL.
                 Write::DeleteRange { from, to, .. } if from >= to => {}
                 Write::DeleteRange { family, from, to } => {
                     combined.delete_range_cf(families[family as usize], from, to)
@@ -129,14 +136,16 @@ impl Rocks {
         Ok(written)
     }
 
-    /// Makes everything written durable: one fdatasync (two when the WAL file just changed).
+    /// Syncs the WAL, which makes all previous writes durable. Costs one `fdatasync`, or two just after a switch to a
+    /// new WAL file.
     pub fn sync(&self) -> Result<(), rocksdb::Error> {
         self.db.flush_wal(true)
     }
 
-    /// So many bytes are free on the disk: merges of tables leave the reserve alone. While there is no room to write all of the log anew
-    /// only some of its tables are merged at a time. Returns how many of the free bytes the merges that are under way will still take; once
-    /// they cannot reach the reserve it is not looked up how far they are.
+    /// Limits compactions so that they leave `reserve` of the `free` bytes on the disk unused. Returns an upper bound
+    /// for the bytes that the running compactions have yet to write.
+    ///
+    /// Measuring their progress needs a directory listing, so it is skipped if they cannot get close to the reserve.
     pub fn update_free_space(&self, free: u64, reserve: u64) -> u64 {
         self.limit_compactions(free, reserve);
         let input_bytes = self.compactions.input_bytes();
@@ -146,6 +155,8 @@ impl Rocks {
         self.compactions.remaining_bytes(self.db.path(), self.sum_property("rocksdb.total-sst-files-size"))
     }
 
+    /// Updates the space limit for compactions. While there is not enough space to rewrite all SST files, the `log`
+    /// column family only runs partial compactions.
     fn limit_compactions(&self, free: u64, reserve: u64) {
         let low_on_space = self.sst_file_manager.set_free_space(free, reserve);
         if low_on_space == self.low_on_space.swap(low_on_space, Ordering::Relaxed) {
@@ -153,25 +164,29 @@ impl Rocks {
         }
         let percent = if low_on_space { u32::MAX } else { SIZE_AMPLIFICATION_PERCENT };
         let options = format!("{{max_size_amplification_percent={percent};}}");
-        if let Err(e) =
+        if let Err(error) =
             self.db.set_options_cf(self.cf_handle(Family::Log), &[("compaction_options_universal", &options)])
         {
-            tracing::warn!("tables of the log go on being merged all at once: {e}");
+            tracing::warn!(%error, low_on_space, "failed to adjust compaction options to the free disk space");
         }
     }
 
+    /// Returns the RocksDB sequence number of the most recent write.
     pub fn latest_seq(&self) -> u64 {
         self.db.latest_sequence_number()
     }
 
-    /// Merges no more tables of the families whose damage this error names, and returns them; all, when it names none. RocksDB
-    /// would begin the same compaction again every second. Writes do not wait for it then.
+    /// Disables automatic compaction for the column families whose files `error` names, or for all of them if it names
+    /// none. Returns the affected column families.
+    ///
+    /// RocksDB would otherwise retry the failing compaction every second. Writes do not stall while compaction is
+    /// disabled.
     pub fn disable_corrupt_compactions(&self, error: &str) -> Result<Vec<Family>, rocksdb::Error> {
         let files = self.db.live_files()?;
         let is_affected = |family: &Family| {
             let cf_files = files.iter().filter(|file| file.column_family_name == family.name());
             let in_sst_file = cf_files.into_iter().any(|file| error.contains(file.name.trim_start_matches('/')));
-            // Errors of blob files name none.
+            // Blob file errors do not include a file name.
             in_sst_file || (*family == Family::Log && error.to_lowercase().contains("blob"))
         };
         let mut affected: Vec<Family> = Family::ALL.into_iter().filter(is_affected).collect();
@@ -185,7 +200,7 @@ impl Rocks {
     }
 
     pub fn gauges(&self) -> RocksGauges {
-        // A property that is not there reads as 0: these numbers are for people.
+        // An unavailable property reads as 0, which is acceptable for monitoring.
         RocksGauges {
             block_cache_bytes: self.property(Family::Log, "rocksdb.block-cache-usage"),
             memtable_bytes: self.sum_property("rocksdb.cur-size-all-mem-tables"),
@@ -205,11 +220,13 @@ impl Rocks {
     }
 }
 
-/// Lets the reactors go before flushes, but not as far as compaction: a flush takes the processor for a fifth of a second,
-/// which every message behind it would feel, yet it has to end before the other memtables are full. RocksDB itself only knows
-/// the lowest priority, so this looks its threads up by name.
+/// Lowers the CPU priority of the flush threads to a level between the reactors and compaction.
+///
+/// A flush uses a CPU for about 200 ms, which would delay messages, but it must finish before the other memtables fill
+/// up. RocksDB can only set the lowest priority, so this function finds the threads by name.
 fn lower_flush_priority() {
-    // A tenth of a processor that it shares with a busy reactor; flushing what that one takes in needs a sixteenth.
+    // Gives a flush about 1/10 of a CPU that is shared with a busy reactor. Flushing that reactor's writes needs about
+    // 1/16.
     const NICE: i32 = 10;
     let Ok(tasks) = fs::read_dir("/proc/self/task") else { return };
     for task in tasks.flatten() {
@@ -217,7 +234,7 @@ fn lower_flush_priority() {
             fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.trim() == "rocksdb:high");
         let pid = task.file_name().to_str().and_then(|id| id.parse().ok()).and_then(Pid::from_raw);
         if is_flush_thread && pid.is_some() {
-            // It is only about speed: a kernel that refuses changes nothing else.
+            // The priority only affects performance, so a failure is ignored.
             let _ = setpriority_process(pid, NICE);
         }
     }
@@ -225,23 +242,23 @@ fn lower_flush_priority() {
 
 fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     let mut env = Env::new()?;
-    // Compaction must not take the processor from the reactors. Flushes: see `lower_flush_priority`.
+    // Compaction must not take CPU time from the reactors. For flushes, see `lower_flush_priority`.
     env.lower_thread_pool_cpu_priority();
     let mut o = Options::default();
     o.set_env(&env);
     o.create_if_missing(true);
     o.create_missing_column_families(true);
-    // A record in the middle of the WAL that cannot be read refuses the start. RocksDB's default would end the replay there
-    // and drop what was acknowledged behind it.
+    // Fail to open if a record in the middle of the WAL is corrupt. RocksDB's default mode would stop the replay there
+    // and drop the acknowledged writes after it.
     o.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // A missing or short older WAL file is noticed.
+    // Detect older WAL files that are missing or truncated.
     o.set_track_and_verify_wals_in_manifest(true);
     o.set_max_total_wal_size(options.wal_bytes);
     o.set_db_write_buffer_size(options.write_buffer_bytes);
-    // There is one writer.
+    // Only the storage thread writes.
     o.set_allow_concurrent_memtable_write(false);
     o.set_max_background_jobs(i32::from(options.background_jobs.max(2)));
-    // Tables reach the disk while they are written, not all at their end, where the WAL's sync would wait for them.
+    // Sync SST files incrementally. One large sync at the end of a file would delay WAL syncs.
     o.set_bytes_per_sync(MIB as u64);
     o.set_avoid_unnecessary_blocking_io(true);
     let files = options.open_files.min(file_limit().soft / 4).max(64);
@@ -265,21 +282,26 @@ const fn write_buffer_size(family: Family) -> usize {
     }
 }
 
-/// Rows that begin alike mostly come in order: the messages of a channel (slot and channel number), the message ids of a slot (slot and
-/// table). So a memtable looks for the place of the next one behind the last, not from the top.
+/// Returns default options with memtable insert hints enabled for the `log` and `index` column families.
+///
+/// Keys with the same prefix mostly arrive in order: the messages of a channel (prefix: slot and channel number) and
+/// the message ids of a slot (prefix: slot and table). With a hint, the skip list search starts at the previous insert
+/// position.
 fn with_insert_hints(family: Family) -> Options {
     let prefix = match family {
         Family::Log => 10,
         Family::Index => 3,
         _ => return Options::default(),
     };
-    // The crate has no setter for it.
+    // The `rocksdb` crate has no setter for this option.
     let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix}");
-    Options::default().get_options_from_string(hints).expect("the pinned RocksDB knows this option")
+    Options::default().get_options_from_string(hints).expect("the pinned RocksDB version supports this option")
 }
 
-/// In 8 parts, not the usual 64. The filter of one table has 2 MiB; one that does not fit into its part beside what is pinned there
-/// is read from the file again for every key.
+/// Creates an LRU block cache with 8 cache shards instead of the default 64.
+///
+/// The filter block of one SST file can be 2 MiB. If it does not fit into its cache shard next to the pinned blocks, it
+/// is read from disk again for every lookup.
 fn block_cache(bytes: usize) -> Cache {
     let mut options = LruCacheOptions::default();
     options.set_capacity(bytes);
@@ -293,7 +315,8 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
     table_options.set_cache_index_and_filter_blocks(true);
     table_options.set_cache_index_and_filter_blocks_with_high_priority(true);
     table_options.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // Whole keys. Most questions to `index` (dedup) and many to `meta` and `raft` are about keys that do not exist.
+    // Whole-key Bloom filters. Most lookups in `index` (dedup), and many in `meta` and `raft`, are for keys that do not
+    // exist.
     if matches!(family, Family::Meta | Family::Index | Family::Raft | Family::Log) {
         table_options.set_bloom_filter(10.0, false);
     }
@@ -302,19 +325,20 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
     o.set_write_buffer_size(write_buffer_size(family));
     let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
     o.set_min_write_buffer_number_to_merge(memtables_per_flush);
-    // With the default of 2, writes stop while one buffer is full and the other is being flushed. The sum is bounded by
-    // `write_buffer_bytes`.
+    // With the default of 2, writes stall while one memtable is full and the other is being flushed.
+    // `write_buffer_bytes` bounds the total size.
     o.set_max_write_buffer_number(4 * memtables_per_flush);
-    // Writes do not wait for a merge that has no room on the disk.
+    // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
     o.set_level_zero_slowdown_writes_trigger(i32::MAX);
     o.set_level_zero_stop_writes_trigger(i32::MAX);
     if family == Family::Log {
-        // Written once in order, read little, deleted in ranges: universal compaction copies it least.
+        // Messages are written once in order, rarely read, and deleted in ranges. Universal compaction has the lowest
+        // write amplification for this pattern.
         o.set_compaction_style(DBCompactionStyle::Universal);
         let mut universal = UniversalCompactOptions::default();
         universal.set_max_size_amplification_percent(SIZE_AMPLIFICATION_PERCENT as i32);
         o.set_universal_compaction_options(&universal);
-        // By default all tables are merged once a month, whatever there is room for.
+        // By default, all SST files are compacted every 30 days, regardless of free disk space.
         o.set_ttl(0);
         o.set_periodic_compaction_seconds(0);
         o.set_enable_blob_files(true);

@@ -1,4 +1,6 @@
-//! The start-up self-check of the disk: values for whoever shows them, and a warning in words where one is due.
+//! Startup checks of the environment: free disk space, sync latency and the file descriptor limit.
+//!
+//! Each check returns its measurements, and can produce a warning for the operator.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,51 +9,59 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const GIB: u64 = 1 << 30;
-/// Below this a busy node fills its disk within hours.
+/// Warning threshold for free space. A busy node writes this much within hours.
 const FREE_BYTES_MIN: u64 = 2 * GIB;
-/// An acknowledgement costs one sync: beyond this people notice.
+/// Upper warning threshold for sync latency. Every acknowledgement waits for one sync, and users notice longer delays.
 const SYNC_LATENCY_MAX: Duration = Duration::from_millis(20);
-/// Faster than any device that keeps data without power.
+/// Lower warning threshold for sync latency. No non-volatile device syncs this fast.
 const SYNC_LATENCY_MIN: Duration = Duration::from_micros(5);
-/// Connections need one file each, RocksDB and the rest some hundreds.
+/// Warning threshold for the file descriptor limit. Each connection needs one descriptor, and the rest of the server
+/// needs several hundred.
 const FD_LIMIT_MIN: u64 = 4096;
 
-/// Space on the disk of the data directory, for an unprivileged user.
+/// The free and total space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
+    /// Bytes available to an unprivileged user.
     pub available: u64,
+    /// Size of the file system in bytes.
     pub total: u64,
 }
 
+/// Returns the free and total space of the file system that contains `path`.
+///
 /// # Errors
-/// The file system does not tell.
+/// Fails if `statvfs` fails.
 pub fn free_space(path: &Path) -> io::Result<FreeSpace> {
     let s = rustix::fs::statvfs(path)?;
     Ok(FreeSpace { available: s.f_bavail.saturating_mul(s.f_frsize), total: s.f_blocks.saturating_mul(s.f_frsize) })
 }
 
 impl FreeSpace {
-    /// `reserve`: with less free than this nothing new is taken.
+    /// Returns a warning if the free space is below `reserve`, 2 GiB, or 5% of the disk.
+    ///
+    /// `reserve` is the free space in bytes below which the server rejects new messages.
     #[must_use]
     pub fn warning(&self, reserve: u64) -> Option<String> {
         let (free, total, reserve_size) = (format_size(self.available), format_size(self.total), format_size(reserve));
         let lower_reserve_hint = "or set a smaller reserve with storage.reserve (--storage-reserve)";
         if self.total <= reserve {
             return Some(format!(
-                "the disk of the data directory has {total} in all, which is below the reserve of {reserve_size}: no message will ever be \
-                 taken. Use a larger disk or volume, {lower_reserve_hint}."
+                "the data directory's disk has only {total} in total, which is below the reserve of {reserve_size}, \
+                 so all messages will be rejected. Use a larger disk or volume, {lower_reserve_hint}."
             ));
         }
         if self.available < reserve {
             return Some(format!(
-                "{free} of {total} are free on the disk of the data directory, which is below the reserve of {reserve_size}: messages are \
-                 refused until there is more. Free some space, enlarge the disk, {lower_reserve_hint}."
+                "{free} of {total} are free on the data directory's disk, which is below the reserve of \
+                 {reserve_size}. Messages are rejected until more space is available. Free some space, enlarge the \
+                 disk, {lower_reserve_hint}."
             ));
         }
         (self.available < FREE_BYTES_MIN || self.available < self.total / 20).then(|| {
             format!(
-                "{free} of {total} are free on the disk of the data directory. With less than {reserve_size} messages are refused until \
-                 there is more: free some space or enlarge the disk."
+                "{free} of {total} are free on the data directory's disk. Messages will be rejected when less than \
+                 {reserve_size} are free. Free some space or enlarge the disk."
             )
         })
     }
@@ -61,17 +71,19 @@ fn format_size(bytes: u64) -> String {
     if bytes < GIB { format!("{} MiB", bytes >> 20) } else { format!("{:.1} GiB", bytes as f64 / GIB as f64) }
 }
 
-/// Time of one small write and its sync, as each group of messages needs it.
+/// The measured latency of a small write plus `fdatasync`. Each group commit takes at least this long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncLatency {
+    /// The median latency.
     pub p50: Duration,
+    /// The highest latency.
     pub max: Duration,
 }
 
-/// Measures 32 appends of 4 KiB, each synced, in a file that is removed again.
+/// Measures the latency of 32 synced 4 KiB appends to a temporary file in `dir`.
 ///
 /// # Errors
-/// The directory cannot be written.
+/// Fails if the file cannot be written or removed.
 pub fn measure_sync_latency(dir: &Path) -> io::Result<SyncLatency> {
     let path = dir.join("sync-check.tmp");
     let result = measure(&path);
@@ -96,31 +108,34 @@ fn measure(path: &Path) -> io::Result<SyncLatency> {
 }
 
 impl SyncLatency {
+    /// Returns a warning if the median latency is above 20 ms, or so low (below 5 µs) that syncs cannot be durable.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         if self.p50 > SYNC_LATENCY_MAX {
             return Some(format!(
-                "the disk of the data directory takes {} ms to make a write durable; every acknowledgement waits for that. Use a local SSD.",
+                "a sync on the data directory's disk takes {} ms, and every acknowledgement waits for one. Use a \
+                 local SSD.",
                 self.p50.as_millis()
             ));
         }
         (self.p50 < SYNC_LATENCY_MIN).then(|| {
-            "the disk of the data directory claims to be durable at the speed of memory (tmpfs, or a disk that ignores sync): \
-             acknowledged messages may be lost when the power fails."
+            "syncs on the data directory's disk are too fast to be durable (tmpfs, or a disk that ignores syncs). \
+             Acknowledged messages may be lost on power loss."
                 .to_owned()
         })
     }
 }
 
-/// How many files this process may open.
+/// The file descriptor limit of this process (`RLIMIT_NOFILE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileLimit {
-    /// In force now; `u64::MAX` = no limit.
+    /// The limit in effect. `u64::MAX` means unlimited.
     pub soft: u64,
-    /// Up to here the process may raise it itself.
+    /// The highest value to which the process may raise the soft limit. `u64::MAX` means unlimited.
     pub hard: u64,
 }
 
+/// Returns the current soft and hard file descriptor limits of this process.
 #[must_use]
 pub fn file_limit() -> FileLimit {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
@@ -128,34 +143,42 @@ pub fn file_limit() -> FileLimit {
 }
 
 impl FileLimit {
+    /// Returns a warning if the soft limit is below 4096.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         (self.soft < FD_LIMIT_MIN).then(|| {
             format!(
-                "this process may open {} files only; each connection needs one. Raise the limit (ulimit -n, or LimitNOFILE= in the systemd unit).",
+                "this process may open only {} files, and each connection needs one. Raise the limit (ulimit -n, or \
+                 LimitNOFILE= in the systemd unit).",
                 self.soft
             )
         })
     }
 }
 
-/// All of the above, as the server shows it at start.
+/// The results of all startup checks.
 #[derive(Clone, Copy, Debug)]
 pub struct SelfCheck {
+    /// The free space on the data directory's disk.
     pub space: FreeSpace,
+    /// The sync latency of the data directory's disk.
     pub sync: SyncLatency,
+    /// The file descriptor limit of the process.
     pub files: FileLimit,
 }
 
 impl SelfCheck {
-    /// Takes 32 syncs: a few milliseconds on an SSD, half a second on a turning disk.
+    /// Runs all checks for the data directory `dir`.
+    ///
+    /// This performs 32 syncs, which take a few milliseconds on an SSD and about half a second on a hard disk.
     ///
     /// # Errors
-    /// The directory cannot be written.
+    /// Fails if the directory cannot be written.
     pub fn run(dir: &Path) -> io::Result<Self> {
         Ok(Self { space: free_space(dir)?, sync: measure_sync_latency(dir)?, files: file_limit() })
     }
 
+    /// Returns the warnings of all checks. `reserve` is the configured disk space reserve in bytes.
     pub fn warnings(&self, reserve: u64) -> impl Iterator<Item = String> {
         [self.space.warning(reserve), self.sync.warning(), self.files.warning()].into_iter().flatten()
     }

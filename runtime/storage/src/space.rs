@@ -1,8 +1,10 @@
-//! Watches the free space on the disk of the data directory. When less than the reserve is left the shards are told to take
-//! nothing new; what is left is for what was promised and for flushes. What merges under way will still take counts as taken. They are told
-//! again when space is back.
+//! Monitors the free space on the data directory's disk.
 //!
-//! A thread of its own looks, because the storage thread may be waiting for the disk, and may have nothing to write for hours.
+//! When the free space falls below the reserve, the shards are notified and reject new messages and changes until it
+//! recovers. The reserve is left for writes that were already accepted and for memtable flushes. Space that running
+//! compactions still need counts as used.
+//!
+//! The monitor has its own thread, because the storage thread may be blocked on the disk or idle for hours.
 
 use crate::queue::lock;
 use crate::self_check::{FreeSpace, free_space};
@@ -14,12 +16,13 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// A fast disk is filled by less than the default reserve in this time.
+/// Interval between measurements. Even a fast disk writes less than the default reserve in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Told when it changes: true while space is low.
+/// A callback that is called with true when disk space becomes low, and with false when it recovers.
 pub type OnLowSpace = Box<dyn Fn(bool) + Send>;
-/// Told at each look how many bytes are free. Returns how many of them are spoken for.
+/// A callback that receives the free bytes after each measurement. Returns how many of them the running compactions
+/// still need.
 pub type OnMeasure = Box<dyn Fn(u64) -> u64 + Send>;
 
 #[derive(Default)]
@@ -30,12 +33,13 @@ struct MonitorState {
     wake: Condvar,
 }
 
-/// The watch; it ends with its owner.
+/// A handle to the monitor thread. Dropping it stops the thread.
 pub(crate) struct SpaceMonitor {
     state: Arc<MonitorState>,
     thread: Option<JoinHandle<()>>,
 }
 
+/// The state of the monitor thread.
 struct SpacePoller {
     state: Arc<MonitorState>,
     dir: PathBuf,
@@ -46,7 +50,7 @@ struct SpacePoller {
 }
 
 impl SpaceMonitor {
-    /// Looks once, tells if space is low, and goes on looking.
+    /// Measures once on the calling thread, calls `on_low_space` if space is low, and starts the monitor thread.
     pub fn start(
         dir: PathBuf,
         reserve: u64,
@@ -65,7 +69,7 @@ impl SpaceMonitor {
         self.state.low.load(Ordering::Relaxed)
     }
 
-    /// Bytes, as of the last look.
+    /// Returns the free bytes at the last measurement.
     pub fn available(&self) -> u64 {
         self.state.available.load(Ordering::Relaxed)
     }
@@ -75,7 +79,7 @@ impl Drop for SpaceMonitor {
     fn drop(&mut self) {
         *lock(&self.state.stop) = true;
         self.state.wake.notify_all();
-        // A panic there has been reported; nothing waits for it.
+        // A panic in the thread has already been reported, so the result is ignored.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -96,7 +100,7 @@ impl SpacePoller {
         self.state.available.store(free, Ordering::Relaxed);
         let pending_bytes = (self.on_measure)(free);
         let was_low = self.state.low.load(Ordering::Relaxed);
-        // Some more than the reserve, so that it does not go to and fro.
+        // Hysteresis: recovery requires 1/8 more than the reserve, so that the state does not flap.
         let low = free < pending_bytes + if was_low { self.reserve + self.reserve / 8 } else { self.reserve };
         if low == was_low {
             return;
@@ -105,12 +109,14 @@ impl SpacePoller {
         let (free_mib, reserve) = (free >> 20, self.reserve >> 20);
         if low {
             tracing::warn!(
-                "only {free_mib} MiB are free on the disk of the data directory, less than the reserve of {reserve} MiB and the {} MiB that \
-                 merging tables will take: messages and changes are refused until there is more. Free some space or enlarge the disk; nothing has to be restarted.",
-                pending_bytes >> 20
+                free_mib,
+                reserve_mib = reserve,
+                pending_compaction_mib = pending_bytes >> 20,
+                "disk space is low; rejecting new messages and changes. Free some space or enlarge the data \
+                 directory's disk; no restart is needed"
             );
         } else {
-            tracing::info!("{free_mib} MiB are free on the disk of the data directory: messages are taken again");
+            tracing::info!(free_mib, "disk space recovered; accepting messages again");
         }
         (self.on_low_space)(low);
     }
@@ -134,7 +140,7 @@ mod tests {
     fn low_space_and_recovery_are_each_reported_once() {
         let dir = std::env::temp_dir();
         let free_space_override = dir.join(format!("wukongim-space-{}", std::process::id()));
-        // In one step, or the watch could find the file empty.
+        // Replace the file atomically, so that the monitor never reads an empty file.
         let set_free = |free: u64| {
             let next = free_space_override.with_extension("next");
             fs::write(&next, free.to_string()).and_then(|()| fs::rename(&next, &free_space_override)).unwrap();
@@ -150,20 +156,24 @@ mod tests {
         assert_eq!(
             (rx.try_recv(), monitor.is_low(), monitor.available()),
             (Ok(true), true, 10),
-            "told before it serves"
+            "low space must be reported before `start` returns"
         );
         set_free(810);
-        assert!(rx.recv_timeout(3 * POLL_INTERVAL).is_err(), "not enough to go on with");
+        assert!(rx.recv_timeout(3 * POLL_INTERVAL).is_err(), "recovery must require 1/8 more than the reserve");
         set_free(900);
         assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(false));
         set_free(800);
         assert!(rx.recv_timeout(3 * POLL_INTERVAL).is_err());
         compacting_bytes.store(1, Ordering::Relaxed);
-        assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(true), "a merge will take what is left");
+        assert_eq!(
+            rx.recv_timeout(Duration::from_secs(10)),
+            Ok(true),
+            "pending compaction output must count as used space"
+        );
         set_free(901);
         assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(false));
         drop(monitor);
-        assert!(rx.recv().is_err(), "the thread is gone");
+        assert!(rx.recv().is_err(), "the monitor thread must have exited");
         fs::remove_file(&free_space_override).unwrap();
     }
 }

@@ -1,42 +1,49 @@
-//! Room on the disk for merging tables: RocksDB writes them anew before it deletes what it merged. A merge that would take a part of the
-//! reserve does not begin, and is looked at again every second.
+//! Uses RocksDB's `SstFileManager` to keep compactions out of the disk space reserve.
 //!
-//! The crate `rocksdb` does not reach this part of the library either (see [`listener`](crate::listener)).
+//! A compaction writes its output before it deletes its input. If it would need part of the reserve, RocksDB does not
+//! start it and checks again every second.
+//!
+//! The `rocksdb` crate does not expose this API, so the module calls the C API with `unsafe`.
 
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, Options};
 use std::ptr::NonNull;
 
-/// Added to both sides of the comparison. RocksDB takes no write at all once its tables reach the limit, which is thus out of reach.
+/// An offset that is added to both the space limit and the compaction buffer size.
+///
+/// RocksDB rejects all writes once its SST files reach the space limit. The offset makes that limit unreachable, and
+/// cancels out in the check for compactions.
 const LIMIT_OFFSET_BYTES: u64 = 1 << 50;
 
-/// What RocksDB knows of the disk.
+/// An owned reference to a RocksDB `SstFileManager`, which tracks the total size of the SST files.
 pub struct SstFileManager(NonNull<ffi::rocksdb_sst_file_manager_t>);
 
-// SAFETY: the manager guards everything that is called here with a lock of its own.
+// SAFETY: All manager methods that are called here take the manager's internal mutex, so any thread may call them.
 unsafe impl Send for SstFileManager {}
-// SAFETY: as above.
+// SAFETY: The manager's internal mutex also makes concurrent calls safe.
 unsafe impl Sync for SstFileManager {}
 
 impl SstFileManager {
-    /// For every database that is opened with these options. Nothing is limited before the first [`set`](Self::set).
+    /// Creates a manager for every database that is opened with `options`. No limit applies until
+    /// [`Self::set_free_space`] is called.
     pub fn new(options: &mut Options) -> Self {
-        // SAFETY: the environment is the process's own and outlives the pointer to it that is freed here; the manager is never null, and the
-        // options share it.
+        // SAFETY: The default `Env` lives as long as the process; `rocksdb_env_destroy` only frees the C wrapper. The
+        // manager is never null, and `options` keeps its own shared reference to it.
         unsafe {
             let env = ffi::rocksdb_create_default_env();
             let manager = ffi::rocksdb_sst_file_manager_create(env);
             ffi::rocksdb_env_destroy(env);
             ffi::rocksdb_options_set_sst_file_manager(options.as_raw_ptr(), manager);
-            Self(NonNull::new(manager).expect("it was made"))
+            Self(NonNull::new(manager).expect("RocksDB never returns a null SstFileManager"))
         }
     }
 
-    /// So many bytes are free, and so many of them are not for merges; none: merges take what there is. True: not all tables together
-    /// could be merged.
+    /// Limits compactions to `free - reserve` additional bytes. A `reserve` of 0 removes the limit.
+    ///
+    /// Returns true if the limit is too low to compact all SST files at once.
     pub fn set_free_space(&self, free: u64, reserve: u64) -> bool {
         let manager = self.0.as_ptr();
-        // SAFETY: the manager lives as long as `self`.
+        // SAFETY: The manager is valid as long as `self` exists.
         unsafe {
             let sst_bytes = ffi::rocksdb_sst_file_manager_get_total_size(manager);
             let (limit, buffer) = if reserve == 0 {
@@ -53,7 +60,8 @@ impl SstFileManager {
 
 impl Drop for SstFileManager {
     fn drop(&mut self) {
-        // SAFETY: made in `new`, and destroyed once. Databases keep a share of their own.
+        // SAFETY: The pointer was created in `new` and is destroyed only here. Open databases keep their own shared
+        // references.
         unsafe { ffi::rocksdb_sst_file_manager_destroy(self.0.as_ptr()) }
     }
 }

@@ -1,11 +1,15 @@
-//! Counters of the storage, written by its threads and read by /metrics.
+//! Storage counters and latency histograms. The storage threads update them, and `/metrics` exports them.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Bucket n counts what took less than 2^n µs; the last one counts the rest.
+/// Number of buckets in a latency histogram.
+///
+/// Bucket 0 counts latencies below 1 µs, and bucket n counts those from 2^(n-1) µs to below 2^n µs. The last bucket has
+/// no upper bound.
 pub const LATENCY_BUCKETS: usize = 24;
 
+/// An atomic counter or gauge with relaxed ordering.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -48,6 +52,7 @@ impl LatencyHistogram {
     }
 }
 
+/// The live storage metrics. [`StorageSample`] documents each field.
 #[derive(Debug, Default)]
 pub struct Stats {
     pub batches: Counter,
@@ -83,35 +88,43 @@ impl Stats {
     }
 }
 
-/// What the storage did since it was opened, and how much waits.
+/// A copy of the storage metrics. Counters start at 0 when the storage is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorageSample {
-    /// RocksDB batches written; each merged what waited of all shards.
+    /// Number of RocksDB write batches. Each batch combines the queued persists of all shards.
     pub batches: u64,
-    /// Persists written.
+    /// Number of persists written.
     pub persists: u64,
-    /// Puts and deletes in them.
+    /// Number of puts, deletes and range deletes written.
     pub rows: u64,
-    /// Their bytes.
+    /// Total size of the write batches.
     pub bytes: u64,
+    /// Number of successful WAL syncs.
     pub syncs: u64,
-    /// Loads answered from memory in the reactor, and by a reader thread.
+    /// Number of loads served from memory on the shard's own thread.
     pub loads_inline: u64,
+    /// Number of loads queued for a reader thread.
     pub loads_queued: u64,
-    /// Gauges: persists not yet taken by the storage thread.
+    /// Current number of persists in the write queue.
     pub queue_ops: u64,
+    /// Current total size of the persists in the write queue.
     pub queue_bytes: u64,
-    /// A write or sync failed: nothing is promised any more.
+    /// Whether a write or sync has failed. If true, all further persists fail.
     pub failed: bool,
+    /// Latency of writing a batch to the WAL and the memtables, without the sync.
     pub write: LatencySample,
+    /// Latency of a WAL sync.
     pub sync: LatencySample,
 }
 
-/// A histogram in powers of two of a microsecond.
+/// A copy of a latency histogram whose bucket bounds are powers of two in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatencySample {
+    /// The count in each bucket (not cumulative). See [`LATENCY_BUCKETS`] for the bounds.
     pub buckets: [u64; LATENCY_BUCKETS],
+    /// The sum of all recorded latencies.
     pub sum: Duration,
+    /// The highest recorded latency.
     pub max: Duration,
 }
 

@@ -1,15 +1,15 @@
-//! The floor: the newest RocksDB sequence number that is known to be synced, kept beside the database.
+//! Stores the highest RocksDB sequence number that is known to be synced, in the file `floor` next to the database.
 //!
-//! RocksDB cannot tell a WAL that was never written further from one that lost its end. The floor can: a database that
-//! opens with a lower sequence number than the floor has lost what was acknowledged.
+//! RocksDB cannot distinguish a WAL that ends normally from one that has lost its tail. This file can: if the database
+//! opens with a lower sequence number than the stored one, acknowledged writes were lost.
 //!
-//! It is written after each sync of the WAL and not synced with it, so it costs no sync of its own. It may lag, never lead,
-//! because it only ever holds a number whose data is synced already:
-//! - the process dies: the page cache keeps the last write, so the floor covers everything that was acknowledged;
-//! - the power fails: the floor is at most [`SYNC_INTERVAL`] (and one batch) old, because it is synced that often while it moves,
-//!   and at a clean close.
+//! The number is written after each WAL sync but is not synced with it, so a commit needs no extra sync. It is only
+//! written after its data is durable, so it can lag behind the WAL but never be ahead:
+//! - After a process crash, the page cache still has the last write, so the number covers all acknowledged writes.
+//! - After a power loss, the number is at most [`SYNC_INTERVAL`] plus one batch old. The file is synced at that
+//!   interval while writes continue, and on a clean shutdown.
 //!
-//! Two slots, 4 KiB apart and written in turn, so that a torn write leaves the other one.
+//! The file holds two copies that are 4 KiB apart and written alternately, so one copy survives a torn write.
 
 use crate::error::OpenError;
 use crate::file::sync_dir;
@@ -19,26 +19,29 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How old the durable floor may be while writes go on.
+/// Interval between syncs of the file while writes continue.
 pub const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 
 const MAGIC: [u8; 4] = *b"WKF1";
+/// Size of one copy: `MAGIC | u64 sequence number | u32 CRC-32`, big-endian.
 const COPY_BYTES: usize = 16;
 const COPY_OFFSETS: [u64; 2] = [0, 4096];
 
+/// The open file that stores the synced sequence number.
 #[derive(Debug)]
 pub struct SyncedSeqFile {
     file: File,
     path: PathBuf,
     seq: u64,
-    /// The slot that does not hold `seq`.
+    /// The index of the copy to overwrite next, which is the older one.
     next_copy: usize,
     unsynced: bool,
     synced_at: Instant,
 }
 
 impl SyncedSeqFile {
-    /// Opens the floor. A missing file starts at zero: deleting it is the way to accept a loss.
+    /// Opens the file, or creates it with sequence number 0. An operator can therefore accept data loss by deleting the
+    /// file.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let is_new = !path.exists();
         let operation = || format!("open {}", path.display());
@@ -61,7 +64,7 @@ impl SyncedSeqFile {
         Ok(seq_file)
     }
 
-    /// The number in the file, which is only read; None: there is no file.
+    /// Reads the stored number without modifying the file. Returns `None` if the file does not exist.
     pub fn peek(path: &Path) -> Result<Option<u64>, OpenError> {
         let file = match File::open(path) {
             Ok(file) => file,
@@ -84,12 +87,12 @@ impl SyncedSeqFile {
         sync_dir(self.path.parent().unwrap_or(Path::new(".")))
     }
 
-    /// Everything up to this sequence number was synced.
+    /// Returns the highest sequence number that is known to be synced.
     pub const fn seq(&self) -> u64 {
         self.seq
     }
 
-    /// Notes that everything up to `seq` is synced. Not durable by itself.
+    /// Records that all writes up to `seq` are synced. Does not sync this file.
     pub fn record(&mut self, seq: u64) -> io::Result<()> {
         if seq > self.seq {
             self.file.write_all_at(&encode(seq), COPY_OFFSETS[self.next_copy])?;
@@ -100,12 +103,12 @@ impl SyncedSeqFile {
         Ok(())
     }
 
-    /// Makes the number durable when that is due.
+    /// Syncs the file if it has changed and [`SYNC_INTERVAL`] has passed since the last sync.
     pub fn sync_if_due(&mut self) -> io::Result<()> {
         if self.unsynced && self.synced_at.elapsed() >= SYNC_INTERVAL { self.sync() } else { Ok(()) }
     }
 
-    /// Makes the number durable.
+    /// Syncs the file if it has changed.
     pub fn sync(&mut self) -> io::Result<()> {
         if self.unsynced {
             self.file.sync_data()?;
@@ -116,7 +119,7 @@ impl SyncedSeqFile {
     }
 }
 
-/// Compares what the database opened with.
+/// Fails if the database's `latest_seq` is below `synced_seq`, which means that acknowledged writes were lost.
 pub fn check_no_data_loss(db: &Path, file: &Path, synced_seq: u64, latest_seq: u64) -> Result<(), OpenError> {
     if latest_seq >= synced_seq {
         return Ok(());
@@ -124,7 +127,8 @@ pub fn check_no_data_loss(db: &Path, file: &Path, synced_seq: u64, latest_seq: u
     Err(OpenError::Corrupt {
         path: db.to_path_buf(),
         reason: format!(
-            "it ends at sequence number {latest_seq}, but {synced_seq} was synced, so the newest {} rows are lost",
+            "the database ends at sequence number {latest_seq}, but {synced_seq} was synced, so the last {} writes \
+             are lost",
             synced_seq - latest_seq
         ),
         repair_hint: None,
@@ -132,11 +136,12 @@ pub fn check_no_data_loss(db: &Path, file: &Path, synced_seq: u64, latest_seq: u
     })
 }
 
-/// How the loss of the newest rows is accepted.
+/// Returns instructions for starting the node without the lost writes.
 pub fn accept_loss_hint(file: &Path) -> String {
-    format!("delete {}, and the node starts with what is there", file.display())
+    format!("delete {} to start the node with the remaining data", file.display())
 }
 
+/// Reads one copy. Returns `None` if it is unreadable or fails the checksum.
 fn read_copy(file: &File, copy: usize) -> Option<u64> {
     let mut bytes = [0; COPY_BYTES];
     file.read_exact_at(&mut bytes, COPY_OFFSETS[copy]).ok()?;
@@ -147,9 +152,14 @@ fn read_copy(file: &File, copy: usize) -> Option<u64> {
 fn unreadable_error(path: &Path) -> OpenError {
     OpenError::Corrupt {
         path: path.to_path_buf(),
-        reason: "neither copy of the number in it is readable. It only tells how far the log reached; nothing else is known to be wrong"
-            .to_owned(),
-        repair_hint: Some(format!("delete {}; `wukongim check-data` then tells whether all else is whole", path.display())),
+        reason:
+            "both copies of the synced sequence number are unreadable. This file is only used to detect a truncated \
+             WAL, and no other corruption has been found"
+                .to_owned(),
+        repair_hint: Some(format!(
+            "delete {}, then run `wukongim check-data` to verify the remaining data",
+            path.display()
+        )),
         accept_loss_hint: None,
     }
 }

@@ -1,4 +1,7 @@
-//! Reading RocksDB through the core's `Snapshot`: everything, or only what memory holds.
+//! Implements the core's `Snapshot` trait on top of RocksDB.
+//!
+//! An inline read runs on the shard's thread and only uses the memtables and the block cache. Other reads may access
+//! the disk.
 
 use crate::corruption::{CorruptionReporter, classify_error};
 use crate::rocks::Rocks;
@@ -8,21 +11,25 @@ use std::cell::Cell;
 use wukong_api::error::StoreFault;
 use wukong_api::store::{Family, Load, Query, QueryResult, Snapshot, execute_load};
 
-/// An inline answer holds up its shard: at most this many rows, some 50 µs. A range weighs as much as its rows and its seek.
+/// Maximum number of rows in an inline load. An inline load blocks its shard, and this many rows take about 50 µs.
 const INLINE_ROWS_MAX: usize = 64;
+/// Cost of the seek of a range query, counted in rows.
 const INLINE_SEEK_COST_ROWS: usize = 4;
+/// Maximum sum of the byte limits of the range queries in an inline load.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
-/// Deleted rows that an inline range may step over.
+/// Maximum number of deleted keys that an inline range scan may skip.
 const INLINE_SKIPS_MAX: u64 = 256;
 
-/// One consistent view.
+/// A consistent view of the database for one load.
 struct ReadView<'a> {
     rocks: &'a Rocks,
     corruption: &'a CorruptionReporter,
-    /// A single query is consistent by itself; only several need a snapshot.
+    /// `None` for a single query, which is consistent without a snapshot.
     snapshot: Option<SnapshotWithThreadMode<'a, DB>>,
+    /// Whether reads are restricted to data in memory.
     inline: bool,
-    /// An inline view met something that is not in memory: the answer is thrown away, so the rest of it is not read.
+    /// Set when an inline read cannot complete from memory. The result is then discarded, so the remaining queries are
+    /// skipped.
     incomplete: Cell<bool>,
 }
 
@@ -39,7 +46,7 @@ impl ReadView<'_> {
         o
     }
 
-    /// The rows in `[from, to)` could not be read.
+    /// Handles a failed read of `[from, to)`: marks an inline view as incomplete, or reports the error.
     fn handle_error(&self, error: &rocksdb::Error, family: Family, from: &[u8], to: &[u8]) -> StoreFault {
         if self.inline && error.kind() == ErrorKind::Incomplete {
             self.incomplete.set(true);
@@ -99,17 +106,17 @@ fn new_view<'a>(rocks: &'a Rocks, corruption: &'a CorruptionReporter, load: &Loa
     ReadView { rocks, corruption, snapshot, inline, incomplete: Cell::new(false) }
 }
 
-/// Answers from wherever the rows are.
+/// Executes a load, reading from disk if necessary.
 pub fn read(rocks: &Rocks, corruption: &CorruptionReporter, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
     execute_load(&new_view(rocks, corruption, load, false), load)
 }
 
-/// Each read sees the rows as they are at that moment.
+/// Returns a view without a RocksDB snapshot. Each read sees the latest written data.
 pub fn latest_view<'a>(rocks: &'a Rocks, corruption: &'a CorruptionReporter) -> impl Snapshot {
     new_view(rocks, corruption, &Load::default(), false)
 }
 
-/// Answers from memory only; `None` when that is not enough, or would take long.
+/// Executes a load from memory only. Returns `None` if the load needs disk I/O or is too large to run inline.
 pub fn read_inline(
     rocks: &Rocks,
     corruption: &CorruptionReporter,

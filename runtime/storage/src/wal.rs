@@ -1,13 +1,15 @@
-//! Looks through the WAL before RocksDB replays it (cluster-and-raft 4.25).
+//! Validates the WAL before RocksDB replays it (cluster-and-raft 4.25).
 //!
-//! RocksDB's own recovery (11.8, TolerateCorruptedTailRecords) is not strict enough in one place and too strict in another. It
-//! skips blocks of zeros and stops without an error at a damaged length near the end of a file, so acknowledged records can
-//! vanish without a word. It refuses a last record whose length reached the disk before its content, which is what an honest
-//! power cut may leave behind. And some damage keeps it from ever being done.
+//! RocksDB's own recovery (version 11.8, `TolerateCorruptedTailRecords`) is not sufficient:
+//! - It skips zeroed blocks, and stops without an error at a corrupt length near the end of a file. Acknowledged
+//!   records can be lost silently.
+//! - It rejects a last record whose length reached the disk before its contents, although a normal power loss can cause
+//!   this.
+//! - Some corruption makes it run forever.
 //!
-//! The storage thread never has more than one unsynced batch in the WAL ([`crate::engine`]). So whatever is damaged was
-//! synced, except the last record of the last file. If that one is damaged and nothing valid begins behind it, and the
-//! floor does not reach beyond it, it was never acknowledged and is cut off. Anything else is damage.
+//! The WAL never has more than one unsynced batch (see [`crate::engine`]), so only the last record of the last file can
+//! be unsynced. If that record is invalid, no valid record follows it, and the synced sequence number does not cover
+//! it, then it was never acknowledged. Such a torn tail is truncated. Any other invalid record is corruption.
 
 use crate::error::OpenError;
 use crate::synced_seq::accept_loss_hint;
@@ -23,27 +25,32 @@ pub use crc32c::crc32c;
 pub use log::unmask_crc;
 use log::{ScanOutcome, WalScanner};
 
-/// What the WAL holds.
+/// The result of a successful WAL check.
 #[derive(Debug, Default)]
 pub struct WalReport {
+    /// The number of WAL files.
     pub files: usize,
+    /// The total number of bytes scanned.
     pub bytes: u64,
-    /// Last sequence number in it; `None` when it has no record.
+    /// The last sequence number in the WAL, or `None` if it has no records.
     pub last_seq: Option<u64>,
+    /// The torn tail of the last file, if there is one.
     pub torn: Option<TornTail>,
 }
 
-/// A last record that is not whole and was never acknowledged. RocksDB must not see it.
+/// An incomplete last WAL record that was never acknowledged. It must be removed before RocksDB replays the WAL.
 #[derive(Debug)]
 pub struct TornTail {
     pub file: PathBuf,
-    /// Where it begins.
+    /// The byte offset at which the record starts.
     pub offset: u64,
+    /// The number of bytes from `offset` to the end of the file.
     pub bytes: u64,
+    /// A description of the invalid record, for the log message.
     pub reason: &'static str,
 }
 
-/// Checks all WAL files of the database. Changes nothing.
+/// Checks all WAL files in `db` without modifying them. Fails on any invalid record other than a torn tail.
 pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalReport, OpenError> {
     let files = list_wal_files(db).map_err(OpenError::io(format!("list {}", db.display())))?;
     let mut report = WalReport { files: files.len(), ..WalReport::default() };
@@ -59,8 +66,9 @@ pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalRe
             accept_loss_hint,
         };
         if n + 1 < files.len() {
-            // RocksDB knows how long the older files are, and refuses one that was cut.
-            return Err(corruption_error("and more of the log follows in the next file", None));
+            // Truncating is not an option here: RocksDB tracks the sizes of older WAL files and rejects a truncated
+            // one.
+            return Err(corruption_error("followed by a newer WAL file", None));
         }
         if let Some(valid_offset) = bad_record.next_valid_offset {
             let hint = format!(
@@ -69,10 +77,10 @@ pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalRe
                 path.display(),
                 accept_loss_hint(synced_seq_path)
             );
-            return Err(corruption_error(&format!("and valid records again from byte {valid_offset}"), Some(hint)));
+            return Err(corruption_error(&format!("followed by valid records from byte {valid_offset}"), Some(hint)));
         }
         if let Some(last) = report.last_seq.filter(|last| *last < synced_seq) {
-            let detail = format!("behind sequence number {last}, but everything up to {synced_seq} was synced");
+            let detail = format!("after sequence number {last}, but all writes up to {synced_seq} were synced");
             return Err(corruption_error(&detail, Some(accept_loss_hint(synced_seq_path))));
         }
         report.torn = Some(TornTail {
@@ -86,22 +94,23 @@ pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalRe
 }
 
 impl TornTail {
-    /// Cuts it off.
+    /// Durably truncates the WAL file at the start of the torn record.
     pub fn truncate(&self) -> Result<(), OpenError> {
         let truncate = || {
             let file = File::options().write(true).open(&self.file)?;
             file.set_len(self.offset)?;
             file.sync_all()
         };
-        truncate().map_err(OpenError::io(format!("cut the torn end off {}", self.file.display())))?;
+        truncate().map_err(OpenError::io(format!("truncate the torn tail of {}", self.file.display())))?;
         tracing::warn!(
-            file = %self.file.display(), at = self.offset, bytes = self.bytes, what = self.reason,
-            "cut off the last record of the log: it was being written when the power failed and was never acknowledged"
+            file = %self.file.display(), offset = self.offset, bytes = self.bytes, reason = self.reason,
+            "truncated torn WAL tail; the write was interrupted by a crash or power loss and was never acknowledged"
         );
         Ok(())
     }
 
-    /// Makes a folder of the log as it is without the torn record, for a reader that may change nothing.
+    /// Recreates the WAL without the torn record in `target_dir`, for a read-only open. The torn file is copied, and
+    /// the other files are symlinked.
     pub fn copy_valid_wal(&self, target_dir: &Path) -> io::Result<()> {
         for file in list_wal_files(self.file.parent().unwrap_or(Path::new(".")))? {
             let name = file.file_name().unwrap_or_default();
@@ -119,7 +128,7 @@ impl TornTail {
     }
 }
 
-/// WAL files, oldest first.
+/// Returns the WAL files in `db`, oldest first.
 fn list_wal_files(db: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(db) {
         Ok(entries) => entries,
@@ -147,7 +156,7 @@ fn scan_file(path: &Path) -> io::Result<WalScanner> {
         for block in buffer[..n].chunks(log::BLOCK_BYTES) {
             scan.feed_block(block);
         }
-        // A short read ends on a short block; a full one may still be the last.
+        // A short read means end of file. After a full read, the next read may return 0 bytes.
         if n < buffer.len() || scan.is_done() {
             scan.finish();
             return Ok(scan);
@@ -155,6 +164,7 @@ fn scan_file(path: &Path) -> io::Result<WalScanner> {
     }
 }
 
+/// Reads until `buffer` is full or the file ends. Returns the number of bytes read.
 fn read_full(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
     let mut n = 0;
     while n < buffer.len() {

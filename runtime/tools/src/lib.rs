@@ -7,3 +7,8 @@
 pub mod bench;
 pub mod chat;
 pub mod import;
+
+/// Formats a count with a regular English noun, for example `1 message` or `2 messages`.
+fn pluralize(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

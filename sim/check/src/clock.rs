@@ -1,40 +1,50 @@
-//! Clocks of a process. True time is the simulation's own and counts nanoseconds from the start of the run.
+//! Simulated clocks of a server process.
+//!
+//! *Simulation time* is the exact global time, in nanoseconds since the start of the run. A process never sees it. The
+//! process reads a [`Clock`], which can drift and jump.
 
 use wukong_api::time::{Instant, Now, WallTime};
 
-/// Nanoseconds of one microsecond, millisecond, second.
+/// Nanoseconds per microsecond.
 pub const US: u64 = 1_000;
+/// Nanoseconds per millisecond.
 pub const MS: u64 = 1_000_000;
+/// Nanoseconds per second.
 pub const SEC: u64 = 1_000_000_000;
 
-/// Calendar time at true time 0: 2026-01-01.
+/// Wall-clock time at the start of a run, in Unix milliseconds (2026-01-01).
 const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// What a process sees of time: a monotonic clock that starts at 0 with it, and a calendar that may jump.
+/// The two clocks of a process: a monotonic clock that starts at 0 with the process, and a wall clock that can jump.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
+    /// Simulation time at which the process started, in nanoseconds.
     started: u64,
-    /// How much faster than true time both clocks run, in parts per million.
+    /// Rate error of both clocks, in parts per million. A positive value makes them faster than simulation time.
     drift_ppm: i64,
+    /// Sum of all wall-clock jumps, in milliseconds.
     offset_ms: i64,
 }
 
 impl Clock {
+    /// Creates clocks that run `drift_ppm` parts per million faster than simulation time (slower if negative).
     #[must_use]
     pub const fn new(drift_ppm: i64) -> Self {
         Self { started: 0, drift_ppm, offset_ms: 0 }
     }
 
-    /// A process starts: its monotonic clock reads 0. The calendar goes on.
+    /// Resets the monotonic clock to 0 for a process that starts at simulation time `at`. The wall clock is not
+    /// affected.
     pub const fn restart(&mut self, at: u64) {
         self.started = at;
     }
 
+    /// Moves the wall clock by `ms` milliseconds (backward if negative).
     pub const fn jump(&mut self, ms: i64) {
         self.offset_ms += ms;
     }
 
-    /// How far the calendar was moved, ms.
+    /// Returns the sum of all wall-clock jumps, in milliseconds.
     #[must_use]
     pub const fn offset_ms(&self) -> i64 {
         self.offset_ms
@@ -44,13 +54,14 @@ impl Clock {
         (i128::from(elapsed) * i128::from(1_000_000 + self.drift_ppm) / 1_000_000) as u64
     }
 
+    /// Returns the readings of both clocks at simulation time `at`.
     #[must_use]
     pub fn now(&self, at: u64) -> Now {
         let wall = (EPOCH_MS + self.scaled(at) / MS).saturating_add_signed(self.offset_ms);
         Now { mono: Instant(self.scaled(at - self.started)), wall: WallTime(wall) }
     }
 
-    /// The first true time at which the monotonic clock reads `mono` or more.
+    /// Returns the earliest simulation time at which the monotonic clock reads at least `mono`.
     #[must_use]
     pub fn true_time_at(&self, mono: Instant) -> u64 {
         let rate = i128::from(1_000_000 + self.drift_ppm);

@@ -1,11 +1,16 @@
-//! What a run looks like from outside, without what timing decides: the same scripts without faults give the same, whoever runs
-//! the shards.
+//! The externally visible result of a run, without the details that depend on timing.
 //!
-//! Compared are, for every user, how its connections were greeted and how each of its messages was answered; for every channel
-//! what is stored of each sender, in the sender's order, and the whole order when the scripts have turns; what readers of a channel
-//! were given; and who received what how often on one connection, over all connections of a user. Not compared: seqs and ids
-//! (who comes first of several senders is a matter of timing), timestamps, which connection of a user received something,
-//! repetitions of RECVs and of SENDACKs.
+//! The same client scripts, run without faults, must give the same result in `sim` and in `sim-runtime`.
+//!
+//! The comparison includes:
+//!
+//! - the CONNACK reason codes of each user and the SENDACK reason codes of each message;
+//! - the stored messages of each channel, in order per sender (and in total order if the scripted senders alternate);
+//! - the messages returned by the final reads of each channel;
+//! - the messages that each user received, and how many times a single connection received each one.
+//!
+//! It excludes seqs and message IDs (timing decides the order of concurrent senders), timestamps, which of a user's
+//! connections received a message, and retransmitted RECVs and SENDACKs.
 
 use crate::history::payloads::{payload, tag};
 use crate::history::{Event, History};
@@ -14,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
-/// What is compared, in this order: the first difference is then the nearest to its cause.
+/// The kinds of compared data, in comparison order. With this order, the first difference is the closest to its cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Category {
     ConnAcks,
@@ -36,12 +41,15 @@ impl Category {
     }
 }
 
-/// See the module. Empty when there are no scripts.
+/// The timing-independent result of a run, as lists of text entries by category and subject (user, message or channel).
+///
+/// The view is empty if the scenario has no population with `scripted_sends`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExternalView(BTreeMap<(Category, String), Vec<String>>);
 
 impl ExternalView {
-    /// Of a run that is over, with the logs that it left.
+    /// Builds the view of a finished run from its history and its final channel logs (indexed like
+    /// `History::channels`).
     #[must_use]
     pub fn new(sc: &Scenario, h: &History, logs: &[Vec<Record>]) -> Self {
         let mut view = Self::default();
@@ -53,7 +61,8 @@ impl ExternalView {
         for (channel, log) in (0..).zip(logs) {
             view.add_records(h, alternate, Category::Stored, &h.show_channel(channel), log);
         }
-        // Reads while others write see more or less; those of the end see all.
+        // Reads that are concurrent with writes depend on timing. Compare only the reads of the recovery phase, which
+        // see all messages.
         let recovery_start =
             h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted).map_or(u64::MAX, |(at, _)| *at);
         for call in h.calls.iter().filter(|c| c.started > recovery_start) {
@@ -104,19 +113,21 @@ impl ExternalView {
             });
             let entry = if intact { record.client_msg_no.to_string() } else { format!("{record:?}") };
             if alternate {
-                self.add(category, format!("{name}, in all"), entry.clone());
+                self.add(category, format!("{name}, all senders"), entry.clone());
             }
-            self.add(category, format!("{name}, of {}", record.from_uid), entry);
+            self.add(category, format!("{name}, sender {}", record.from_uid), entry);
         }
     }
 
-    /// Facts that can be compared.
+    /// Returns the total number of entries in the view.
     #[must_use]
     pub fn entry_count(&self) -> u64 {
         self.0.values().map(|list| list.len() as u64).sum()
     }
 
-    /// The first difference, if there is one, in words.
+    /// Describes the first difference from `other`, or returns `None` if the views are equal.
+    ///
+    /// `names` holds the labels of `self` and `other` to use in the description.
     #[must_use]
     pub fn first_difference(&self, other: &Self, names: [&str; 2]) -> Option<String> {
         let empty = Vec::new();
@@ -124,10 +135,10 @@ impl ExternalView {
         keys.into_iter().find_map(|key| {
             let (left, right) = (self.0.get(key).unwrap_or(&empty), other.0.get(key).unwrap_or(&empty));
             let at = (0..left.len().max(right.len())).find(|i| left.get(*i) != right.get(*i))?;
-            let show = |list: &[String]| list.get(at).map_or_else(|| "nothing more".to_owned(), Clone::clone);
+            let show = |list: &[String]| list.get(at).map_or_else(|| "no entry".to_owned(), Clone::clone);
             let (category, subject) = (key.0.label(), &key.1);
             let (left, right) = (show(left), show(right));
-            Some(format!("{category} {subject}, number {}: {left} in {}, {right} in {}", at + 1, names[0], names[1]))
+            Some(format!("{category} {subject}, entry {}: {left} in {}, {right} in {}", at + 1, names[0], names[1]))
         })
     }
 }

@@ -1,6 +1,9 @@
-//! Seeded draws: one small generator per name, so that a new draw in one place never shifts another.
+//! Deterministic random numbers for the simulator.
+//!
+//! Each use has its own named stream, so generating an extra number in one place does not change the numbers anywhere
+//! else.
 
-/// A named stream of pseudo random numbers (`SplitMix64`).
+/// A stream of pseudorandom numbers (`SplitMix64`).
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
@@ -13,12 +16,15 @@ const fn mix(mut z: u64) -> u64 {
 }
 
 impl Rng {
+    /// Creates an unnamed stream from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(mix(seed ^ GOLDEN_GAMMA))
     }
 
-    /// A stream of its own for each name and number.
+    /// Creates an independent stream for each combination of `seed`, `name` and `number`.
+    ///
+    /// Changing a `name` changes the run that an existing seed produces.
     #[must_use]
     pub fn fork(seed: u64, name: &str, number: u64) -> Self {
         let mut h = mix(seed);
@@ -28,43 +34,52 @@ impl Rng {
         Self(mix(h ^ mix(number)))
     }
 
+    /// Returns the next 64 random bits.
     pub const fn u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
         mix(self.0)
     }
 
-    /// Uniform in `0..bound`; 0 when `bound` is 0.
+    /// Returns a uniform value in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Uniform in `0..bound`.
+    /// Returns a uniform index in `0..bound`, or 0 if `bound` is 0.
     pub fn index(&mut self, bound: usize) -> usize {
         self.below(bound as u64) as usize
     }
 
-    /// Uniform in `from..=to`.
+    /// Returns a uniform value in `from..=to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to.saturating_sub(from) + 1)
     }
 
-    /// True with a probability of `per_mille` in a thousand.
+    /// Returns `true` with probability `per_mille / 1000`.
     pub fn chance(&mut self, per_mille: u32) -> bool {
         per_mille > 0 && self.below(1000) < u64::from(per_mille)
     }
 
-    /// Around `mean`, never 0: the sum of two uniform draws, with one in sixteen up to eight times as long.
+    /// Returns a positive value that is typically near `mean`, with occasional large outliers.
+    ///
+    /// The value is the sum of two uniform values below `mean`. One result in 16 is multiplied by 8.
     pub fn around(&mut self, mean: u64) -> u64 {
         let m = mean.max(1);
         let scale = if self.below(16) == 0 { 8 } else { 1 };
         1 + (self.below(m) + self.below(m)) * scale
     }
 
+    /// Returns a uniformly chosen element of `items`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.index(items.len())]
     }
 
-    /// Index of one of the weights, as often as it weighs; the first one when all are 0.
+    /// Returns an index into `weights`, chosen with a probability proportional to its weight. Returns 0 if all weights
+    /// are 0.
     pub fn weighted(&mut self, weights: &[u32]) -> usize {
         let mut remaining = self.below(u64::from(weights.iter().sum::<u32>().max(1))) as u32;
         for (i, w) in weights.iter().enumerate() {
@@ -76,6 +91,7 @@ impl Rng {
         0
     }
 
+    /// Returns 32 random bytes, for example for a private key.
     pub fn bytes32(&mut self) -> [u8; 32] {
         let mut out = [0; 32];
         for chunk in out.chunks_mut(8) {

@@ -1,4 +1,7 @@
-//! Determinism: the same seeds in two processes, another build, and another hash seed must agree.
+//! `sim determinism` and `sim trace`: checks that a seed always produces the same run.
+//!
+//! The traces of two processes, and optionally of another build, must be identical. A different hash seed must not
+//! change the behavior that clients see.
 
 use super::load;
 use super::seeds::run_process;
@@ -9,25 +12,32 @@ use std::path::{Path, PathBuf};
 use wukong_check::scenario::{Scenario, plan};
 use wukong_core::Shard;
 
-/// Inputs between two checkpoints.
+/// Number of inputs between two trace checkpoints.
 const CHECKPOINT_INTERVAL: u64 = 1_000;
 
-/// What is traced: a seed, or a file.
+/// The scenario to trace.
 #[derive(Clone, Debug)]
 pub enum TraceSource {
-    /// Of so many nodes, with so many inputs at least.
+    /// A scenario generated from a seed.
     Seed {
+        /// Number of nodes.
         nodes: u8,
+        /// Seed for the scenario generator.
         seed: u64,
+        /// Minimum number of inputs in the run.
         events: u64,
     },
+    /// A scenario file.
     File(PathBuf),
 }
 
-/// Prints the trace of a run: a checkpoint a line, or the events of a range in full.
+/// Runs a scenario with the given hash seed and prints its trace.
+///
+/// The output is one checkpoint hash per line, followed by a summary line. If `print_range` is set, the events in that
+/// range of inputs are printed in full instead.
 ///
 /// # Errors
-/// The scenario cannot be read.
+/// Returns an error if the scenario file cannot be read or parsed.
 pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u64, u64)>) -> Result<(), String> {
     let mut scenario = load_scenario(source)?;
     scenario.node.hash_seed = hash_seed;
@@ -49,6 +59,7 @@ fn load_scenario(source: &TraceSource) -> Result<Scenario, String> {
     }
 }
 
+/// Runs `binary trace ...` as a child process and returns its output lines.
 fn trace_in_child(
     binary: &Path,
     source: &TraceSource,
@@ -69,14 +80,18 @@ fn trace_in_child(
     Ok(run_process(binary, &args)?.lines().map(str::to_owned).collect())
 }
 
-/// Runs seeds in pairs of processes; true when no pair differs.
+/// Runs each seed in several processes and compares the traces. Returns `true` if they all match.
+///
+/// `other_binary` is another build of the simulator that must produce the same traces.
 #[must_use]
 pub fn check_determinism(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> bool {
     let count = seeds.end - seeds.start;
     match check_seeds(seeds, nodes, events, other_binary) {
         Ok(()) => {
-            let build = if other_binary.is_some() { ", another build" } else { "" };
-            println!("{count} seeds: two processes{build} and another hash seed agree");
+            let build = if other_binary.is_some() { ", the other build" } else { "" };
+            println!(
+                "{count} seeds are deterministic: a second process{build} and another hash seed give the same result"
+            );
             true
         }
         Err(e) => {
@@ -87,7 +102,8 @@ pub fn check_determinism(seeds: Range<u64>, nodes: u8, events: u64, other_binary
 }
 
 fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> Result<(), String> {
-    let current_exe = std::env::current_exe().map_err(|e| format!("where am I: {e}"))?;
+    let current_exe =
+        std::env::current_exe().map_err(|e| format!("failed to find the path of the current executable: {e}"))?;
     for seed in seeds {
         let source = TraceSource::Seed { nodes, seed, events };
         let first = trace_in_child(&current_exe, &source, 0, None)?;
@@ -99,7 +115,7 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
         let rehashed = trace_in_child(&current_exe, &source, 0xDEC0_DE00 + seed, None)?;
         if visible_hash(&first) != visible_hash(&rehashed) {
             return Err(format!(
-                "seed {seed}: another hash seed changes what clients see\n  {:?}\n  {:?}",
+                "seed {seed}: a different hash seed changes the behavior that clients see\n  {:?}\n  {:?}",
                 first.last(),
                 rehashed.last()
             ));
@@ -108,6 +124,8 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
     Ok(())
 }
 
+/// Compares the trace of `second_binary` with `first`, the trace of `first_binary`. On a mismatch, runs both again to
+/// find the first event that differs.
 fn compare_traces(
     first_binary: &Path,
     second_binary: &Path,
@@ -122,9 +140,9 @@ fn compare_traces(
     let range = Some((checkpoint * CHECKPOINT_INTERVAL, (checkpoint + 1) * CHECKPOINT_INTERVAL));
     let (a, b) = (trace_in_child(first_binary, source, 0, range)?, trace_in_child(second_binary, source, 0, range)?);
     let line = a.iter().zip(&b).position(|(x, y)| x != y).unwrap_or_else(|| a.len().min(b.len()));
-    let show = |lines: &[String]| lines.get(line).cloned().unwrap_or_else(|| "(ended)".into());
+    let show = |lines: &[String]| lines.get(line).cloned().unwrap_or_else(|| "(end of trace)".into());
     Err(format!(
-        "{source:?} differs\n  {}: {}\n  {}: {}",
+        "traces of {source:?} differ\n  {}: {}\n  {}: {}",
         first_binary.display(),
         show(&a),
         second_binary.display(),

@@ -1,4 +1,4 @@
-//! `sim raft exhaustive`: small worlds, exhaustively.
+//! `sim raft exhaustive`: model-checks a three-replica Raft group within small bounds.
 
 use super::mutants::find_raft_mutant;
 use super::seeds::report_error;
@@ -9,33 +9,41 @@ use std::time::Instant;
 /// The values of `--mode`.
 const MODES: [&str; 3] = ["boot", "elected", "assigned"];
 
+/// Arguments of `sim raft exhaustive`.
 #[derive(Args)]
 pub struct ExhaustiveArgs {
-    /// Only this search: boot (an elected group before anything happened), elected, or assigned (both with a leader)
+    /// Run only this search: boot (elected group, no leader yet), elected (elected group with a leader) or assigned
+    /// (channel group with an assigned leader)
     #[arg(long, value_parser = MODES)]
     mode: Option<String>,
+    /// Highest epoch that a replica may reach
     #[arg(long, default_value_t = 2)]
     epochs: u64,
+    /// Maximum number of proposed entries per execution (default: 1, or 0 in boot mode)
     #[arg(long)]
     entries: Option<u8>,
+    /// Maximum number of crashes per execution (default: 1)
     #[arg(long)]
     crashes: Option<u8>,
+    /// Maximum number of elections per execution (default: 1)
     #[arg(long)]
     elections: Option<u8>,
+    /// Maximum number of timer ticks per execution, not counting those that start an election (default: 0)
     #[arg(long)]
     ticks: Option<u8>,
+    /// Maximum number of reads per execution (default: 0)
     #[arg(long)]
     reads: Option<u8>,
-    /// Look at so many states at most
+    /// Maximum number of states to visit in each search
     #[arg(long, default_value_t = 1_000_000)]
     states: u64,
-    /// Plant this bug (a build with the feature `mutants`)
+    /// Enable this mutant (requires a build with `--features mutants`)
     #[arg(long)]
     mutant: Option<String>,
 }
 
 impl ExhaustiveArgs {
-    /// True when no state breaks a rule.
+    /// Runs the selected searches and prints their results. Returns `true` if no state violates an invariant.
     #[must_use]
     pub fn run(&self) -> bool {
         let mutant = match self.mutant.as_deref().map(find_raft_mutant).transpose() {
@@ -69,9 +77,9 @@ impl ExhaustiveArgs {
                 if result.violation.is_some() {
                     "FAILED"
                 } else if result.complete {
-                    "all that there are"
+                    "complete"
                 } else {
-                    "not all"
+                    "incomplete (state limit reached)"
                 },
             );
             if let Some((v, path)) = &result.violation {

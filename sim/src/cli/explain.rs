@@ -1,4 +1,5 @@
-//! `sim raft explain` and `sim raft explore`: the causes of a failure, and other futures of a state.
+//! `sim raft explain` prints the events that caused a failure. `sim raft explore` runs alternative branches from an
+//! intermediate state of a run.
 
 use super::seeds::save_failure;
 use crate::raft::cluster::RunOptions;
@@ -9,35 +10,42 @@ use clap::Args;
 use std::path::PathBuf;
 use wukong_core::mutants::RaftMutant;
 
-/// Which run.
+/// Arguments that select a plan and a mutant.
 #[derive(Args)]
 pub struct PlanArgs {
+    /// Scenario file. If omitted, a plan is generated from `--seed`
     pub file: Option<PathBuf>,
+    /// Seed of the generated plan
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Length of the part with faults
+    /// Duration of the fault phase of the generated plan, in milliseconds
     #[arg(long, default_value_t = super::raft::DEFAULT_DURATION_MS)]
     ms: u64,
-    /// Plant this bug (a build with the feature `mutants`)
+    /// Enable this mutant (requires a build with `--features mutants`)
     #[arg(long)]
     mutant: Option<String>,
 }
 
 impl PlanArgs {
-    /// The plan, and how to run it.
+    /// Loads or generates the plan, and returns it with its run options.
     ///
     /// # Errors
-    /// The file is no plan; there is no such mutant.
+    /// Returns an error if the file cannot be read or parsed, if the mutant is unknown, or if a mutant is requested in
+    /// a build without the `mutants` feature.
     pub fn load(&self) -> Result<(Plan, RunOptions), String> {
         let plan = match &self.file {
             Some(file) => super::raft::load(file)?,
             None => Plan::generate(self.seed, self.ms),
         };
         let mutant = match &self.mutant {
-            Some(_) if !cfg!(feature = "mutants") => return Err("build with --features mutants".into()),
+            Some(_) if !cfg!(feature = "mutants") => {
+                return Err("--mutant requires a build with `--features mutants`".into());
+            }
             Some(name) => {
                 let found = RaftMutant::ALL.into_iter().find(|m| format!("{m:?}") == *name);
-                Some(found.ok_or_else(|| format!("there is no mutant {name}"))?)
+                Some(found.ok_or_else(|| {
+                    format!("unknown Raft mutant `{name}`; see `RaftMutant` in core/base/src/mutants.rs")
+                })?)
             }
             None => None,
         };
@@ -45,31 +53,34 @@ impl PlanArgs {
     }
 }
 
+/// Arguments of `sim raft explain`.
 #[derive(Args)]
 pub struct ExplainArgs {
     #[command(flatten)]
     plan_args: PlanArgs,
-    /// The failed check; else the first
+    /// Invariant whose violation to explain, such as I8 (default: the first violation)
     #[arg(long)]
     check: Option<String>,
-    /// Not a failure, but how this node's replica came to stand where it does
+    /// Explain the state of this node's replica instead of a violation
     #[arg(long)]
     node: Option<usize>,
+    /// With --node: the group of the replica (0 is the slot)
     #[arg(long, default_value_t = 0)]
     group: usize,
-    /// With --node: at this time, ms
+    /// With --node: the simulated time to explain, in milliseconds
     #[arg(long, default_value_t = 10_000)]
     at: u64,
-    /// Facts in the table
+    /// Maximum number of facts (recorded events) to print
     #[arg(long, default_value_t = 40)]
     lines: usize,
 }
 
 impl ExplainArgs {
-    /// Prints the chain.
+    /// Runs the plan and prints the causal chain as a table.
     ///
     /// # Errors
-    /// There is nothing to explain.
+    /// Returns an error if the plan cannot be loaded, or if the run does not contain the requested violation or
+    /// replica.
     pub fn run(&self) -> Result<(), String> {
         let (plan, options) = self.plan_args.load()?;
         let target = match self.node {
@@ -81,31 +92,32 @@ impl ExplainArgs {
     }
 }
 
+/// Arguments of `sim raft explore`.
 #[derive(Args)]
 pub struct ExploreArgs {
     #[command(flatten)]
     plan_args: PlanArgs,
-    /// The event whose state is cloned
+    /// Start the branches after this many events
     #[arg(long)]
     at: u64,
-    /// How many futures
+    /// Number of branches
     #[arg(long, default_value_t = 20)]
     branches: u64,
-    /// Events in each; 0: to the end
+    /// Maximum number of events per branch; 0 runs each branch to the end
     #[arg(long, default_value_t = 5_000)]
     steps: u64,
 }
 
 impl ExploreArgs {
-    /// True when no future failed. Each that did is kept as a plan.
+    /// Runs the branches and saves the plan of each one that fails. Returns `true` if none failed.
     ///
     /// # Errors
-    /// The state is not reached.
+    /// Returns an error if the plan cannot be loaded, or if the run fails or ends before the branch point.
     pub fn run(&self) -> Result<bool, String> {
         let (plan, options) = self.plan_args.load()?;
         let result = explore(&plan, options, self.at, self.branches, self.steps)?;
         let (n, failed) = (result.branches, result.failures.len());
-        println!("{n} futures of event {}: {} events, {failed} failed", self.at, result.inputs);
+        println!("{n} branches from event {}: {} events, {failed} failed", self.at, result.inputs);
         for failure in &result.failures {
             let branch_seed = failure.plan.branches.last().map_or(0, |b| b.seed);
             let message = failure.violation.to_string();
@@ -114,7 +126,7 @@ impl ExploreArgs {
                 &failure.plan.to_text(),
                 &message,
             );
-            println!("FAILED future {branch_seed}: {message}\n  sim raft run {}", path.display());
+            println!("FAILED branch {branch_seed}: {message}\n  sim raft run {}", path.display());
         }
         Ok(failed == 0)
     }

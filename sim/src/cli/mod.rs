@@ -1,4 +1,6 @@
-//! Commands of the binary.
+//! Implements the subcommands of the `sim` binary.
+//!
+//! This module contains the helpers that load, run and replay a single scenario.
 
 pub mod determinism;
 pub mod exhaustive;
@@ -18,16 +20,18 @@ use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
 use wukong_core::Shard;
 
-/// Where failing scenarios are kept.
+/// Returns the directory in which failing scenarios are saved.
 #[must_use]
 pub fn failures_dir() -> PathBuf {
     std::env::temp_dir().join("wukong-sim")
 }
 
-/// The scenario files of a folder of `tests/scenarios`, in order; none if there is no such folder.
+/// Returns the sorted paths of the `.scn` files in `tests/scenarios/<folder>`. The list is empty if the folder does not
+/// exist.
 #[must_use]
 pub fn scenarios_in(folder: &str) -> Vec<PathBuf> {
-    // Asked for now and not when compiling, so that a build serves any clone (.ci/run). Without cargo: from the root of the tree.
+    // Read the variable at run time, not at compile time, so that one build works for any clone (see .ci/run). Without
+    // cargo, the working directory must be the repository root.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "sim".into());
     let folder = Path::new(&package).join("../tests/scenarios").join(folder);
     let mut files: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
@@ -36,22 +40,24 @@ pub fn scenarios_in(folder: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Reads a scenario.
+/// Reads and parses a scenario file.
 ///
 /// # Errors
-/// It cannot be read, or is none.
+/// Returns an error if the file cannot be read or is not a valid scenario.
 pub fn load(path: &Path) -> Result<Scenario, String> {
     seeds::load(path, Scenario::parse)
 }
 
-/// Runs one scenario and says what came of it; true when nothing is wrong.
+/// Runs one scenario and prints the result. Returns `true` if no invariant was violated.
+///
+/// `path` is only used in the failure report. If `all_counters` is set, all coverage counters are printed too.
 #[must_use]
 pub fn run_and_report(scenario: &Scenario, path: &Path, mode: RunOptions, all_counters: bool) -> bool {
     let outcome = run_catching_panics::<Shard>(scenario, mode);
     if outcome.violations.is_empty() {
         println!("{}", summary(scenario, &outcome));
         for (oracle, n) in &outcome.checks {
-            println!("  {oracle:<21} judged {n}");
+            println!("  {oracle:<21} checked {n}");
         }
         print!("{}", if all_counters { report::format_coverage(&outcome.coverage, true) } else { String::new() });
         return true;
@@ -74,7 +80,9 @@ fn summary(scenario: &Scenario, o: &Outcome) -> String {
     )
 }
 
-/// Re-runs a file: a scenario, or a recording of a real shard (then with all others of its run).
+/// Replays a scenario file, or the flight recordings of a real server. Returns `true` if the replay passes.
+///
+/// If `path` is a directory or a single recording, all recordings in that directory are replayed together.
 #[must_use]
 pub fn replay(path: &Path, mode: RunOptions, all_counters: bool) -> bool {
     if path.is_dir() {

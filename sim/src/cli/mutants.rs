@@ -1,4 +1,7 @@
-//! Planted bugs: each must be noticed by an oracle within its budget.
+//! `sim mutants`: mutation testing of the oracles.
+//!
+//! A mutant is a deliberate bug that can be enabled in the core. An oracle must detect each mutant within a limited
+//! number of runs.
 
 use wukong_core::mutants::RaftMutant;
 
@@ -8,7 +11,7 @@ pub(super) fn find_raft_mutant(name: &str) -> Result<RaftMutant, String> {
     mutant.ok_or_else(|| format!("unknown Raft mutant `{name}`; expected one of {:?}", RaftMutant::ALL))
 }
 
-/// Runs every mutant (or the one named), two at a time; true when all were caught.
+/// Tests all mutants, or only the one named by `only`, on two threads. Returns `true` if all were caught.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -> bool {
@@ -20,7 +23,7 @@ pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -
     let selected: Vec<Mutant> = all.iter().copied().filter(is_selected).collect();
     if selected.is_empty() {
         return super::seeds::report_error(
-            "no such planted bug: see core/base/src/mutants.rs; those of clusters want --nodes 3",
+            "unknown mutant; see core/base/src/mutants.rs for the names (cluster mutants require --nodes 3)",
         );
     }
     let mut survived = 0;
@@ -33,7 +36,8 @@ pub fn run_mutants(only: Option<&str>, nodes: u8, seeds_max: u64, events: u64) -
     survived == 0
 }
 
-/// Whether a mutant was noticed, and what there is to say of it.
+/// Runs a mutant on its handwritten scenarios and then on generated ones, until a run fails. Returns whether the mutant
+/// was caught, and the line to print.
 #[cfg(feature = "mutants")]
 fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max: u64, events: u64) -> (bool, String) {
     use super::load;
@@ -50,13 +54,13 @@ fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max:
         Ok(handwritten) => handwritten,
         Err(error) => return (false, format!("UNPROVEN {name:<26} {error}")),
     };
-    // Any change of the core shifts the timing that a scenario was written for.
+    // Any change to the core shifts the timing that a handwritten scenario depends on, so try several seeds.
     let with_seed_offset =
         |n: u64| handwritten.iter().map(move |s| (Scenario { seed: s.seed.wrapping_add(n), ..s.clone() }, true));
     let scenarios = (0..SCENARIO_SEEDS).flat_map(with_seed_offset);
-    // Of several nodes a world lasts longer.
+    // Multi-node runs take longer, so use fewer seeds.
     let seeds_max = if nodes == 1 { seeds_max } else { seeds_max.min(120) };
-    // Bugs of hooks have their scenarios, and the others show sooner without.
+    // Hook mutants have handwritten scenarios, and the other mutants are caught sooner without hooks.
     let is_retention_mutant = wukong_core::mutants::Mutant::RETENTION.contains(&mutant);
     let adapt = if is_retention_mutant { Scenario::with_retention } else { Scenario::without_hooks };
     let generated = (0..seeds_max).map(|seed| (adapt(plan::generate_on(nodes, seed, events)), false));
@@ -72,25 +76,29 @@ fn test_shard_mutant(mutant: wukong_core::mutants::Mutant, nodes: u8, seeds_max:
     let Some((invariants, message, scripted, scenario)) = caught else {
         return (false, format!("SURVIVED {name:<26} {runs} runs"));
     };
-    let caught_by = if scripted { "its scenario".to_owned() } else { format!("seed {}", scenario.seed) };
-    // A world that fails anyway proves nothing.
+    let caught_by = if scripted { "handwritten scenario".to_owned() } else { format!("seed {}", scenario.seed) };
+    // The failure proves nothing if the scenario also fails without the mutant.
     if let Some(v) = run_catching_panics::<Shard>(&scenario, RunOptions::default()).violations.first() {
-        return (false, format!("UNPROVEN {name:<26} {caught_by} fails without it too: {v}"));
+        return (false, format!("UNPROVEN {name:<26} {caught_by} also fails without the mutant: {v}"));
     }
     let message: String = message.chars().take(90).collect();
     (true, format!("caught   {name:<26} {runs:>5} runs, {caught_by}: {invariants}: {message}"))
 }
 
-/// How the hunt for a mutant went.
+/// The result of testing one Raft mutant.
 #[cfg(feature = "mutants")]
 pub(super) struct MutantResult {
+    /// Whether a run violated an invariant.
     pub is_caught: bool,
+    /// Number of runs, including the one that caught the mutant.
     pub runs: u64,
-    /// Seconds.
+    /// Wall-clock duration of all runs, in seconds.
     pub elapsed_secs: f64,
 }
 
-/// Runs plans, each with whether it was written for this mutant, until one fails; says what noticed it.
+/// Runs `plans` until one fails, and prints the violation that caught the mutant.
+///
+/// Each plan is paired with a flag that is `true` if the plan was handwritten for this mutant.
 #[cfg(feature = "mutants")]
 pub(super) fn test_raft_mutant<P>(
     name: &str,
@@ -107,7 +115,8 @@ pub(super) fn test_raft_mutant<P>(
     let elapsed_secs = started.elapsed().as_secs_f64();
     match &caught {
         Some((message, scripted, seed)) => {
-            let caught_by = if *scripted { format!("its scenario, seed {seed}") } else { format!("seed {seed}") };
+            let caught_by =
+                if *scripted { format!("handwritten scenario, seed {seed}") } else { format!("seed {seed}") };
             let message: String = message.chars().take(110).collect();
             println!("caught   {name:<26} {runs:>4} runs {elapsed_secs:>5.1} s, {caught_by}: {message}");
         }
@@ -116,7 +125,7 @@ pub(super) fn test_raft_mutant<P>(
     MutantResult { is_caught: caught.is_some(), runs, elapsed_secs }
 }
 
-/// Scenarios written for a mutant.
+/// Returns the handwritten scenarios of a mutant: the files in `folder` whose name starts with `name`.
 #[cfg(feature = "mutants")]
 pub(super) fn mutant_scenarios(folder: &str, name: &str) -> Vec<std::path::PathBuf> {
     let mut files = super::scenarios_in(folder);
@@ -124,9 +133,9 @@ pub(super) fn mutant_scenarios(folder: &str, name: &str) -> Vec<std::path::PathB
     files
 }
 
-/// Without the feature there is nothing to plant.
+/// Prints an error and returns `false`, because this build does not have the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 #[must_use]
 pub fn run_mutants(_: Option<&str>, _: u8, _: u64, _: u64) -> bool {
-    super::seeds::report_error("build with --features mutants: `make mutants`")
+    super::seeds::report_error("this command requires a build with `--features mutants`; run `make mutants`")
 }

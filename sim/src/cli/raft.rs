@@ -1,4 +1,4 @@
-//! `sim raft`: clusters of replication groups.
+//! `sim raft`: the command line of the Raft simulator in [`crate::raft`].
 
 use super::seeds::{self, PlanKind, PlanSweepArgs, parse_seed_count, report_error};
 use super::shrink::minimize;
@@ -10,83 +10,100 @@ use clap::Subcommand;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Length of the part with faults of a generated plan, ms.
+/// Default duration of the fault phase of a generated plan, in milliseconds.
 pub const DEFAULT_DURATION_MS: u64 = 16_000;
 
+/// Subcommands of `sim raft`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// One run: of a seed, or of a scenario file
+    /// Run one generated plan or scenario file
     Run {
+        /// Scenario file. If omitted, a plan is generated from `--seed`
         file: Option<PathBuf>,
+        /// Seed of the generated plan
         #[arg(long, default_value_t = 0)]
         seed: u64,
-        /// Length of the part with faults
+        /// Duration of the fault phase of the generated plan, in milliseconds
         #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
         /// Print the scenario instead of running it
         #[arg(long)]
         text: bool,
-        /// Print what happens from this many ms on
+        /// Print events starting at this simulated time, in milliseconds
         #[arg(long)]
         print_from: Option<u64>,
+        /// With --print-from: stop printing events after this simulated time, in milliseconds
         #[arg(long, default_value_t = u64::MAX)]
         print_to: u64,
     },
-    /// Many seeds; stops at the first failure
+    /// Run many seeds, stopping at the first failure
     Sweep {
+        /// Seed range and reporting options.
         #[command(flatten)]
         args: PlanSweepArgs,
+        /// Duration of the fault phase of each plan, in milliseconds
         #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
     },
-    /// Why a check failed: the events that led there
+    /// Print the events that led to a violation
     Explain(super::explain::ExplainArgs),
-    /// Other futures of the state at an event
+    /// Run branches with different random choices and faults from an intermediate state
     Explore(super::explain::ExploreArgs),
-    /// Small worlds, exhaustively: every order of everything, every state judged
+    /// Model-check a three-replica group: try every event order and check every state
     Exhaustive(super::exhaustive::ExhaustiveArgs),
-    /// Make a failing scenario smaller
+    /// Minimize a failing scenario and print the result
     Shrink {
+        /// Scenario file that fails
         file: PathBuf,
+        /// Time limit, in seconds
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// Events per second: without oracles, and with all
+    /// Measure events per second, with and without oracles
     Speed {
+        /// Number of plans to run (only plans with five voters are used)
         #[arg(long, value_parser = parse_seed_count, default_value_t = 20)]
         seeds: u64,
+        /// Duration of the fault phase of each plan, in milliseconds
         #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
     },
-    /// Is it deterministic? Compares the traces of two processes
+    /// Check that two processes produce the same traces
     Determinism {
+        /// Number of seeds
         #[arg(long, value_parser = parse_seed_count, default_value_t = 10)]
         seeds: u64,
+        /// Duration of the fault phase of each plan, in milliseconds
         #[arg(long, default_value_t = 10_000)]
         ms: u64,
     },
-    /// Prints a hash over the traces of some seeds, for `determinism`
+    /// Print a combined hash of the traces of a seed range (used by `determinism`)
     Trace {
+        /// Number of seeds
         #[arg(long, value_parser = parse_seed_count, default_value_t = 10)]
         seeds: u64,
+        /// First seed
         #[arg(long, default_value_t = 0)]
         from: u64,
+        /// Duration of the fault phase of each plan, in milliseconds
         #[arg(long, default_value_t = 10_000)]
         ms: u64,
     },
-    /// Plant known bugs; fails when one survives
+    /// Enable each mutant (deliberate bug) in turn, and fail if one is not detected
     Mutants {
+        /// Test only the mutant with this name
         #[arg(long)]
         only: Option<String>,
         /// Generated seeds per mutant; 0 runs only its handwritten scenarios
         #[arg(long, default_value_t = 400)]
         seeds: u64,
+        /// Duration of the fault phase of each generated plan, in milliseconds
         #[arg(long, default_value_t = 20_000)]
         ms: u64,
     },
 }
 
-/// True when nothing is wrong.
+/// Runs a `sim raft` subcommand. Returns `true` on success.
 #[must_use]
 pub fn main(command: Command) -> bool {
     match command {
@@ -110,7 +127,10 @@ pub fn main(command: Command) -> bool {
                     print!("{}", shrunk.to_text());
                     true
                 }
-                None => report_error(&format!("{}: does not fail", file.display())),
+                None => report_error(&format!(
+                    "{}: the scenario does not fail, so there is nothing to shrink",
+                    file.display()
+                )),
             },
             Err(e) => report_error(&e),
         },
@@ -134,10 +154,10 @@ pub fn main(command: Command) -> bool {
     }
 }
 
-/// Reads a plan.
+/// Reads and parses a plan file.
 ///
 /// # Errors
-/// It cannot be read, or is none.
+/// Returns an error if the file cannot be read or is not a valid plan.
 pub fn load(path: &Path) -> Result<Plan, String> {
     seeds::load(path, Plan::parse)
 }
@@ -149,7 +169,7 @@ fn report_result(result: Result<bool, String>) -> bool {
 fn run_and_report(plan: &Plan, options: RunOptions) -> bool {
     let o = run(plan, options);
     println!(
-        "{}  seed {}  {} events ({} with entries)  {} acked  {} episodes  {} judged  simulated {} s  trace {:016x}",
+        "{}  seed {}  {} events ({} with entries)  {} acked  {} episodes  {} checks  simulated {} s  trace {:016x}",
         if o.violations.is_empty() { "ok" } else { "FAILED" },
         plan.seed,
         o.inputs,
@@ -185,7 +205,7 @@ fn sweep(args: &PlanSweepArgs, ms: u64) -> bool {
     );
     println!(
         "{} seeds from {}  {} events ({} % messages with entries)  simulated {} h  {:.1} s  {:.0} events/s\n\
-         median of a seed: {} events, {} episodes, {} acked",
+         median per seed: {} events, {} episodes, {} acked",
         result.runs,
         result.from,
         result.inputs,
@@ -205,18 +225,18 @@ fn check_determinism(seeds: u64, ms: u64) -> bool {
     let run_trace = || seeds::run_self(&format!("raft trace --seeds {seeds} --ms {ms}"));
     match (run_trace(), run_trace()) {
         (Ok(a), Ok(b)) if a == b => {
-            println!("{seeds} seeds: two processes agree ({a})");
+            println!("{seeds} seeds are deterministic: two processes give the same trace hash ({a})");
             true
         }
         (a, b) => {
-            println!("two processes differ: {a:?} and {b:?}");
+            println!("two processes gave different results: {a:?} and {b:?}");
             false
         }
     }
 }
 
 fn measure_speed(seeds: u64, ms: u64) {
-    for (name, oracles) in [("machines without oracles", false), ("all oracles", true)] {
+    for (name, oracles) in [("without oracles", false), ("all oracles", true)] {
         let started = Instant::now();
         let (mut events, mut msgs_with_entries) = (0, 0);
         for plan in (0..).map(|seed| Plan::generate(seed, ms)).filter(|p| p.voters == 5).take(seeds as usize) {
@@ -230,7 +250,9 @@ fn measure_speed(seeds: u64, ms: u64) {
     }
 }
 
-/// Cuts away what the failure does not need, as long as the same check fails.
+/// Minimizes a failing plan, keeping each change only if the same invariant is still violated.
+///
+/// Returns the smallest plan found within `budget`, or `None` if `plan` does not fail.
 #[must_use]
 pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan> {
     let started = Instant::now();
@@ -263,7 +285,7 @@ pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan
     Some(best)
 }
 
-/// Runs every mutant (or the one named); true when all were caught.
+/// Tests all Raft mutants, or only the one named by `only`. Returns `true` if all were caught.
 #[cfg(feature = "mutants")]
 fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
     use super::mutants::{find_raft_mutant, mutant_scenarios, test_raft_mutant};
@@ -289,7 +311,8 @@ fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
                 continue;
             }
         };
-        // Its schedule is narrow, and moves with every change of the core: so it has some more tries.
+        // A handwritten scenario depends on exact timing, which shifts with every change to the core, so try several
+        // seeds.
         let handwritten = (0..SCENARIO_SEEDS)
             .flat_map(|offset| handwritten.iter().map(move |p| Plan { seed: p.seed + offset, ..p.clone() }));
         let plans = handwritten.map(|p| (p, true)).chain((0..seeds).map(|s| (Plan::generate(s, ms), false)));
@@ -306,8 +329,8 @@ fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
     all_caught
 }
 
-/// Without the feature there is nothing to plant.
+/// Prints an error and returns `false`, because this build does not have the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 fn run_mutants(_: Option<&str>, _: u64, _: u64) -> bool {
-    report_error("build with --features mutants: `make mutants`")
+    report_error("this command requires a build with `--features mutants`; run `make mutants`")
 }

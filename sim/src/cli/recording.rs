@@ -1,14 +1,17 @@
-//! Flight recordings of a real server (`wukongim run --record DIR`), run again.
+//! Replays the flight recordings that a real server writes with `wukongim run --record DIR`.
 
 use bytes::Bytes;
 use std::path::Path;
 use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
 
-/// First bytes of a recording.
+/// The magic bytes at the start of a recording file.
 pub const MAGIC: &[u8] = b"WKFLIGHT";
+/// Name of the file next to the recordings that holds their key, as 64 hexadecimal digits.
 const KEY_FILE: &str = "recorder.key";
 
-/// Replays the run that a recording belongs to: all shards, from the files beside it. True when nothing differs.
+/// Replays the recordings of all shards of one run. Returns `true` if the replay matches the recordings.
+///
+/// `path` is the recording directory or any file in it. `print_range` is the inclusive range of input numbers to print.
 #[must_use]
 pub fn replay_run(path: &Path, print_range: Option<(u64, u64)>) -> bool {
     let folder = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new(".")) };
@@ -38,7 +41,7 @@ fn replay_all(recordings: Vec<Recording>, print_range: Option<(u64, u64)>) -> bo
             true
         }
         Err(difference) => {
-            println!("DIFFERS after {n} inputs: {difference}");
+            println!("replay DIFFERS from the recording after {n} inputs: {difference}");
             false
         }
     }
@@ -48,7 +51,8 @@ fn load_recordings(folder: &Path) -> Result<Vec<Recording>, String> {
     let key_file = folder.join(KEY_FILE);
     let hex = std::fs::read_to_string(&key_file).map_err(|e| format!("{}: {e}", key_file.display()))?;
     let key = RecorderKey(
-        parse_key(hex.trim()).ok_or_else(|| format!("{}: 64 hexadecimal digits expected", key_file.display()))?,
+        parse_key(hex.trim())
+            .ok_or_else(|| format!("{}: invalid key, expected 64 hexadecimal digits", key_file.display()))?,
     );
     let entries = std::fs::read_dir(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
     let mut files: Vec<_> = entries.filter_map(|e| e.ok().map(|e| e.path())).collect();

@@ -1,4 +1,7 @@
-//! What all commands over many seeds share: options, threads, a ledger of what was swept, kept plans, and runs in another process.
+//! Helpers shared by the commands that run many seeds.
+//!
+//! They cover the common options, worker threads, the progress file for resuming a sweep, saving failed plans, and
+//! running the simulator as a child process.
 
 use super::failures_dir;
 use crate::raft::coverage::Coverage;
@@ -11,70 +14,82 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 use wukong_check::history::Violation;
 
-/// How a sweep goes over its seeds.
+/// Options common to all sweeps. A sweep runs a range of seeds.
 #[derive(Args, Clone, Copy, Debug)]
 #[group(skip)]
 pub struct SweepOptions {
+    /// First seed (decimal or hexadecimal)
     #[arg(long, value_parser = parse_number, default_value = "0")]
     pub from: u64,
+    /// Number of worker threads
     #[arg(long, default_value_t = 1)]
     pub jobs: usize,
-    /// Go on after failures, and list them
+    /// Continue after a failure, and list the failures at the end
     #[arg(long)]
     pub keep_going: bool,
-    /// Print every counter
+    /// Print all coverage counters
     #[arg(long)]
     pub all: bool,
 }
 
 impl SweepOptions {
-    /// Failures that are shown.
+    /// Returns the maximum number of failures to print.
     #[must_use]
     pub const fn failures_shown_max(&self) -> usize {
         if self.keep_going { 1_000 } else { 1 }
     }
 }
 
-/// Which seeds a sweep of plans takes, and where it says so.
+/// Arguments of a sweep over generated plans.
 #[derive(Args, Clone, Debug)]
 pub struct PlanSweepArgs {
+    /// Number of seeds to run
     #[arg(long, value_parser = parse_seed_count, default_value_t = 200)]
     pub seeds: u64,
+    /// Options common to all sweeps.
     #[command(flatten)]
     pub options: SweepOptions,
-    /// Add what was swept to this file, and go on behind the last seed in it
+    /// Progress file: start after the last seed that it lists, and append the seed range if no seed fails
     #[arg(long)]
     pub resume: Option<PathBuf>,
 }
 
-/// What a kind of plans is called.
+/// Describes a type of plan for the sweep report.
 #[derive(Clone, Copy, Debug)]
 pub struct PlanKind {
-    /// The command under `sim`, and how files of plans begin.
+    /// The `sim` subcommand that runs these plans. It is also the file name prefix of saved plans.
     pub name: &'static str,
-    /// What a run handles.
+    /// The name of the inputs that a run counts, such as "events".
     pub input_unit: &'static str,
-    /// States that a batch of 200 must have seen.
+    /// Coverage counters that a sweep of at least 200 seeds must hit.
     pub required_states: &'static [&'static str],
 }
 
-/// What a batch of plans came to.
+/// The totals of a sweep over generated plans.
 #[derive(Clone, Debug, Default)]
 pub struct SweepResult {
+    /// The first seed of the sweep.
     pub from: u64,
+    /// Number of seeds that were run.
     pub runs: u64,
+    /// Total number of inputs handled.
     pub inputs: u64,
-    /// ns.
+    /// Total simulated time, in nanoseconds.
     pub simulated_ns: u64,
+    /// Coverage counters, summed over all runs.
     pub coverage: Coverage,
+    /// Each failed seed with its first violation, sorted by seed.
     failures: Vec<(u64, Violation)>,
-    /// Real seconds.
+    /// Wall-clock duration of the sweep, in seconds.
     pub elapsed_secs: f64,
 }
 
 impl PlanSweepArgs {
-    /// Runs the plans of all seeds, behind those that the ledger has; `add` takes from an outcome what it wants, and gives what
-    /// every batch has: inputs handled, ns simulated, what was seen, what is violated.
+    /// Calls `run` for each seed and returns the totals. With `--resume`, starts after the last seed in the progress
+    /// file.
+    ///
+    /// `on_outcome` receives the outcome of each run. It must return the number of inputs, the simulated time in
+    /// nanoseconds, the coverage counters and the violations.
     pub fn sweep<O>(
         &self,
         run: impl Fn(u64) -> O + Sync,
@@ -100,7 +115,10 @@ impl PlanSweepArgs {
         result
     }
 
-    /// Says what is wrong, keeps the plans that failed, and adds a batch without failures to the ledger. True when nothing is wrong.
+    /// Prints the failures and missing coverage, and saves the plans that failed. If no seed failed, appends the seed
+    /// range to the progress file.
+    ///
+    /// Returns `true` if no seed failed and, in a sweep of at least 200 seeds, all required states were reached.
     #[must_use]
     pub fn report(&self, kind: PlanKind, ms: u64, result: &SweepResult, plan_text: impl Fn(u64) -> String) -> bool {
         if self.options.all {
@@ -112,7 +130,7 @@ impl PlanSweepArgs {
         }
         let missing = result.coverage.missing(kind.required_states);
         if !missing.is_empty() {
-            println!("never reached: {}", missing.join(", "));
+            println!("required states never reached: {}", missing.join(", "));
         }
         if result.failures.is_empty() {
             let (from, to, seconds) = (result.from, result.from + result.runs, result.simulated_ns / 1_000_000_000);
@@ -124,10 +142,10 @@ impl PlanSweepArgs {
     }
 }
 
-/// Reads a number as scenarios write it, also in hexadecimal.
+/// Parses a decimal or hexadecimal number, using the syntax of scenario files.
 ///
 /// # Errors
-/// It is none.
+/// Returns an error if `word` is not a number.
 pub fn parse_number(word: &str) -> Result<u64, String> {
     wukong_check::scenario::line::Value::parse(word)
 }
@@ -135,7 +153,7 @@ pub fn parse_number(word: &str) -> Result<u64, String> {
 /// Parses the value of `--seeds`.
 ///
 /// # Errors
-/// The value is not a number, or it is 0.
+/// Returns an error if `word` is not a number or is 0.
 pub fn parse_seed_count(word: &str) -> Result<u64, String> {
     match parse_number(word)? {
         0 => Err("the number of seeds must be at least 1".to_owned()),
@@ -143,10 +161,12 @@ pub fn parse_seed_count(word: &str) -> Result<u64, String> {
     }
 }
 
-/// Runs each seed once, on so many threads. `add` is given what came of it, in any order; when it says false, no other seed is begun.
+/// Calls `run` once for each seed, on `jobs` threads.
+///
+/// `on_outcome` receives the outcomes in any order. After it returns `false`, no more seeds are started.
 ///
 /// # Panics
-/// A run panicked.
+/// Panics if `run` or `on_outcome` panics.
 pub fn run_seeds<O>(
     seeds: Range<u64>,
     jobs: usize,
@@ -161,7 +181,7 @@ pub fn run_seeds<O>(
                 return;
             }
             let outcome = run(seed);
-            if !on_outcome.lock().expect("a run panicked")(seed, outcome) {
+            if !on_outcome.lock().expect("another worker thread panicked")(seed, outcome) {
                 stop.store(true, Ordering::Relaxed);
             }
         }
@@ -169,29 +189,33 @@ pub fn run_seeds<O>(
     std::thread::scope(|scope| (0..jobs.max(1)).for_each(|_| drop(scope.spawn(worker))));
 }
 
-/// What was swept without a failure: a line each, whose second word is the first seed that was not.
+/// A file that lists the seed ranges that passed, so that a later sweep can resume after them.
+///
+/// Each line describes one sweep. Its second column is the first seed that the sweep did not run.
 #[derive(Debug, Default)]
 pub struct ProgressFile {
+    /// `None` if progress is not saved.
     path: Option<PathBuf>,
+    /// The content of the file, or `None` if it could not be read.
     text: Option<String>,
 }
 
 impl ProgressFile {
-    /// A file that is not there yet is an empty one.
+    /// Reads the progress file at `path`. A missing file is treated as empty. With `None`, nothing is read or written.
     #[must_use]
     pub fn open(path: Option<&Path>) -> Self {
         let text = path.and_then(|p| std::fs::read_to_string(p).ok());
         Self { path: path.map(Path::to_owned), text }
     }
 
-    /// Where to go on.
+    /// Returns the seed at which to resume, or `None` if the file lists no sweep.
     #[must_use]
     pub fn next_seed(&self) -> Option<u64> {
         let lines = self.text.iter().flat_map(|l| l.lines());
         lines.filter_map(|l| l.split_whitespace().nth(1)?.parse().ok()).max()
     }
 
-    /// Adds a line; a new file begins with `head`.
+    /// Appends `line` to the file. A new file starts with `header`. Write errors are printed to stderr.
     pub fn append(self, header: &str, line: &str) {
         let Some(path) = self.path else { return };
         let text = self.text.unwrap_or_else(|| format!("{header}\n"));
@@ -201,49 +225,52 @@ impl ProgressFile {
     }
 }
 
-/// Keeps the plan of a failure, with the reason as its last line.
+/// Saves a failed plan as `<name>.scn` in the failures directory and returns its path. `reason` is appended as a
+/// comment.
 #[must_use]
 pub fn save_failure(name: &str, plan: &str, reason: &str) -> PathBuf {
     let path = failures_dir().join(format!("{name}.scn"));
     let text = format!("{plan}# {}\n", reason.replace('\n', " "));
     if let Err(e) = std::fs::create_dir_all(failures_dir()).and_then(|()| std::fs::write(&path, text)) {
-        eprintln!("cannot keep the scenario: {e}");
+        eprintln!("failed to save the scenario: {e}");
     }
     path
 }
 
-/// Reads a plan.
+/// Reads a file and parses it with `parse`.
 ///
 /// # Errors
-/// It cannot be read, or is none; with the path.
+/// Returns an error that includes the path if the file cannot be read or parsed.
 pub fn load<P>(path: &Path, parse: impl Fn(&str) -> Result<P, String>) -> Result<P, String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
     parse(&text).map_err(|e| format!("{}: {e}", path.display()))
 }
 
-/// What another process prints.
+/// Runs `binary` as a child process and returns its stdout, without trailing whitespace.
 ///
 /// # Errors
-/// It cannot be started, or fails.
+/// Returns an error if the process cannot be started or exits unsuccessfully.
 pub fn run_process(binary: &Path, args: &[String]) -> Result<String, String> {
     let output = Command::new(binary).args(args).output().map_err(|e| format!("{}: {e}", binary.display()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{} ended with {}: {stderr}", binary.display(), output.status))
+    Err(format!("{} failed with {}: {stderr}", binary.display(), output.status))
 }
 
-/// What this program prints in another process, given a line of arguments.
+/// Runs the current executable as a child process and returns its stdout. `command_line` holds the arguments, separated
+/// by whitespace.
 ///
 /// # Errors
-/// It fails.
+/// Returns an error if the process cannot be started or exits unsuccessfully.
 pub fn run_self(command_line: &str) -> Result<String, String> {
-    let current_exe = std::env::current_exe().map_err(|e| format!("where am I: {e}"))?;
+    let current_exe =
+        std::env::current_exe().map_err(|e| format!("failed to find the path of the current executable: {e}"))?;
     run_process(&current_exe, &command_line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
 }
 
-/// Says an error; false.
+/// Prints `error` to stderr and returns `false`, the result of a failed command.
 #[must_use]
 pub fn report_error(error: &str) -> bool {
     eprintln!("{error}");
@@ -288,7 +315,7 @@ mod tests {
 
     #[test]
     fn progress_file_returns_next_seed() {
-        let path = std::env::temp_dir().join(format!("wukong-ledger-{}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("wukong-progress-{}", std::process::id()));
         let _ = std::fs::remove_file(&path);
         assert_eq!(ProgressFile::open(None).next_seed(), None);
         assert_eq!(ProgressFile::open(Some(&path)).next_seed(), None);

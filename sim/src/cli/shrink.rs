@@ -1,4 +1,4 @@
-//! Makes a failing scenario smaller while the same invariant breaks.
+//! `sim shrink`: minimizes a failing scenario, keeping each change only if the same invariant is still violated.
 
 use crate::run::run_catching_panics;
 use crate::world::RunOptions;
@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use wukong_check::scenario::{Population, Scenario};
 use wukong_core::Shard;
 
-/// What is left of a list when runs of it are left out, long ones first, as long as `still` holds of the rest.
+/// Removes as many elements from `list` as possible while `still_fails` returns `true` for the rest.
+///
+/// Tries to remove contiguous chunks, starting with half of the list and halving the chunk size in each pass.
 pub fn minimize<T: Clone>(list: &[T], mut still_fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut best = list.to_vec();
     let mut chunk = best.len().div_ceil(2);
@@ -27,7 +29,9 @@ pub fn minimize<T: Clone>(list: &[T], mut still_fails: impl FnMut(&[T]) -> bool)
 }
 
 struct Shrinker {
+    /// The smallest failing scenario found so far.
     best: Scenario,
+    /// The invariant that every candidate must violate.
     invariant: &'static str,
     mode: RunOptions,
     deadline: Instant,
@@ -35,7 +39,7 @@ struct Shrinker {
 }
 
 impl Shrinker {
-    /// Keeps the candidate if it still fails the same way.
+    /// Runs `candidate` and makes it the new best if it violates the same invariant. Returns `true` in that case.
     fn try_candidate(&mut self, candidate: Scenario) -> bool {
         if candidate == self.best || Instant::now() > self.deadline {
             return false;
@@ -68,6 +72,8 @@ impl Shrinker {
         remaining_feeds.len() + remaining_interceptors.len() < feeds.len() + interceptors.len()
     }
 
+    /// Tries to simplify each setting and to disable each kind of client behavior. Returns `true` if any change was
+    /// kept.
     fn shrink_values(&mut self) -> bool {
         let mut shrunk = false;
         let edits: [fn(&mut Scenario); 15] = [
@@ -111,6 +117,7 @@ impl Shrinker {
             |p| &mut p.burst,
         ];
         for (i, weight) in weights.iter().enumerate() {
+            // The minimum of the last two fields (`peers` and `burst`) is 1.
             let min = u32::from(i >= 14);
             let mut candidate = self.best.clone();
             candidate.populations.iter_mut().for_each(|p| *weight(p) = min);
@@ -120,7 +127,7 @@ impl Shrinker {
     }
 }
 
-/// The smallest scenario found within the time, or none if the given one does not fail.
+/// Returns the smallest failing scenario found within `budget`, or `None` if `scenario` does not fail.
 #[must_use]
 pub fn shrink(scenario: &Scenario, mode: RunOptions, budget: Duration) -> Option<Scenario> {
     let invariant = run_catching_panics::<Shard>(scenario, mode).violations.first()?.invariant;

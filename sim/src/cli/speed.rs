@@ -1,4 +1,4 @@
-//! How fast the simulator is, on one core.
+//! `sim speed`: measures the single-threaded throughput of the simulator.
 
 use crate::heap::EventHeap;
 use crate::run::run;
@@ -7,7 +7,7 @@ use std::time::Instant;
 use wukong_check::scenario::plan;
 use wukong_core::Shard;
 
-/// Prints three speeds: the heap alone, machines without oracles, everything.
+/// Prints the throughput of the event heap by itself, of runs without oracles, and of runs with all oracles.
 pub fn measure_speed(seeds: u64, events: u64) {
     let started = Instant::now();
     let mut heap: EventHeap<[u64; 12]> = EventHeap::default();
@@ -17,7 +17,7 @@ pub fn measure_speed(seeds: u64, events: u64) {
         let Some((at, event)) = heap.pop() else { break };
         heap.push(at + (i * 7_919) % 1_000 + 1, event);
     }
-    println!("heap alone            {:>10.0} events/s", n as f64 / started.elapsed().as_secs_f64());
+    println!("event heap only       {:>10.0} events/s", n as f64 / started.elapsed().as_secs_f64());
     for (name, oracles) in [("without oracles", false), ("all oracles", true)] {
         let started = Instant::now();
         let (mut inputs, mut heap_events, mut simulated_ns) = (0, 0, 0);
@@ -29,7 +29,7 @@ pub fn measure_speed(seeds: u64, events: u64) {
         }
         let elapsed_secs = started.elapsed().as_secs_f64();
         println!(
-            "{name:<21} {:>10.0} inputs/s  {:>10.0} heap events/s  {:>8.0} : 1 of real time  {:.1} seeds/s",
+            "{name:<21} {:>10.0} inputs/s  {:>10.0} heap events/s  {:>8.0}x real time  {:.1} seeds/s",
             f64::from(u32::try_from(inputs).unwrap_or(u32::MAX)) / elapsed_secs,
             heap_events as f64 / elapsed_secs,
             simulated_ns as f64 / 1e9 / elapsed_secs,

@@ -1,4 +1,6 @@
-//! Many seeds; stops at the first failure and keeps its scenario.
+//! `sim sweep`: runs the generated scenarios of many seeds and checks their combined coverage.
+//!
+//! By default, the sweep stops at the first failure and saves its scenario.
 
 use super::failures_dir;
 use super::seeds::{SweepOptions, run_seeds};
@@ -11,10 +13,11 @@ use std::time::Instant;
 use wukong_check::scenario::{Scenario, plan};
 use wukong_core::Shard;
 
+/// Counters summed over all runs of a sweep.
 #[derive(Default)]
 struct Totals {
     runs: u64,
-    /// Of the heap: what arrived, completed, or was due.
+    /// Number of events popped from the event heap: arrivals, completions and timers.
     events: u64,
     inputs: u64,
     acked: u64,
@@ -23,29 +26,33 @@ struct Totals {
     simulated_ns: u64,
     failures: Vec<(u64, Outcome)>,
     coverage: Coverage,
+    /// Number of checks performed, by oracle name.
     checks: std::collections::BTreeMap<&'static str, u64>,
 }
 
-/// A sweep of fewer seeds need not reach everything.
+/// Minimum number of seeds for which a sweep must reach the required coverage.
 const COVERAGE_SEEDS_MIN: u64 = 200;
+/// Minimum number of seeds for which a `--retention` sweep must reach the required coverage.
 const RETENTION_COVERAGE_SEEDS_MIN: u64 = 30;
-/// Some things happen in one world of a hundred. A sweep that has not met them yet goes on, up to so many times its seeds.
+/// A sweep that lacks required coverage continues up to this multiple of the requested seeds, because some states occur
+/// in only one run in a hundred.
 const SEEDS_FACTOR_MAX: u64 = 4;
-/// Seeds between two lines that say how far a sweep is.
+/// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 250;
 
-/// What every drawn world gets.
+/// Flags that add a workload to every generated scenario.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct WorkloadFlags {
-    /// Receivers and checkers in every world, not only in some
+    /// Add hook receivers and interceptors to every scenario, not only to some
     #[arg(long)]
     hooks: bool,
-    /// A back end that deletes messages, in the place of most people
+    /// Replace most users with a backend that deletes messages
     #[arg(long, conflicts_with = "hooks")]
     retention: bool,
 }
 
 impl WorkloadFlags {
+    /// Returns `scenario` with the selected workload, or unchanged if no flag is set.
     #[must_use]
     pub fn apply(self, scenario: Scenario) -> Scenario {
         match self {
@@ -69,7 +76,8 @@ impl Totals {
         self.checks.values().any(|n| *n == 0)
     }
 
-    /// Everything required was seen, and every oracle had something to judge.
+    /// Returns `true` if all required states were reached and every oracle checked something, or if there were too few
+    /// runs to require that.
     fn has_required_coverage(&self, workload: WorkloadFlags) -> bool {
         if workload.retention {
             return self.runs < RETENTION_COVERAGE_SEEDS_MIN || missing(&self.coverage, retention::REQUIRED).is_empty();
@@ -95,7 +103,9 @@ impl Totals {
     }
 }
 
-/// Runs the seeds, each for so many inputs at least; true when all of them passed and everything required was seen.
+/// Runs `seeds` generated scenarios of at least `events` inputs each, and prints a report.
+///
+/// Returns `true` if all runs passed and the required coverage was reached.
 #[must_use]
 pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, options: SweepOptions) -> bool {
     let started = Instant::now();
@@ -130,7 +140,8 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
     totals.failures.sort_by_key(|(seed, _)| *seed);
     let elapsed_secs = started.elapsed().as_secs_f64();
     println!(
-        "{} seeds from {}  {} events  {} inputs  {} acked  {} received  {} crashes  simulated {} h  {:.1} s  {:.1} seeds/s  {:.0} events/s",
+        "{} seeds from {}  {} events  {} inputs  {} acked  {} received  {} crashes  simulated {} h  {:.1} s  {:.1} \
+         seeds/s  {:.0} events/s",
         totals.runs,
         options.from,
         totals.events,
@@ -144,7 +155,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
         totals.events as f64 / elapsed_secs
     );
     let checks: Vec<String> = totals.checks.iter().map(|(name, n)| format!("{name} {n}")).collect();
-    println!("judged: {}", checks.join(", "));
+    println!("checks per oracle: {}", checks.join(", "));
     if workload.retention && !options.all {
         retention::REQUIRED.iter().for_each(|name| println!("{:>8} {name}", totals.coverage.count(name)));
     } else {
@@ -159,16 +170,16 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
                 println!("FAILED {} seed {seed}: {message}  {}", v.invariant, path.display());
             }
             Ok(path) => print!("{}", report::format_failure(&scenario, outcome, &path)),
-            Err(e) => eprintln!("cannot keep the scenario: {e}"),
+            Err(e) => eprintln!("failed to save the scenario: {e}"),
         }
     }
     if totals.runs >= COVERAGE_SEEDS_MIN && totals.has_unused_oracle() && !workload.retention {
-        println!("an oracle had nothing to judge in the whole batch");
+        println!("at least one oracle performed no checks in the whole sweep");
     }
     if options.keep_going && !totals.failures.is_empty() {
         print!("{}", report::format_failure_table(&totals.failures));
         println!(
-            "{} of {} seeds failed; one of them: sim run --nodes {nodes} --events {events}{} --seed N",
+            "{} of {} seeds failed; to rerun one: sim run --nodes {nodes} --events {events}{} --seed N",
             totals.failures.len(),
             totals.runs,
             workload.flag()

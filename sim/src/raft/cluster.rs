@@ -1,4 +1,6 @@
-//! The world: nodes, links, clients, and the heap of what happens next.
+//! The state and the event loop of a simulated cluster: its nodes, links, clients and event heap.
+//!
+//! The sibling modules add more methods to [`Cluster`], such as fault injection and invariant checks.
 
 use super::coverage::Coverage;
 use super::ghost::Ghost;
@@ -25,52 +27,102 @@ use wukong_core::store::rows::Assignment;
 use wukong_core::tables::assignment::AssignCommand;
 use wukong_core::time::Instant;
 
-/// What nodes say to each other beside the groups' own messages.
+/// A message between nodes that is not part of the Raft protocol. The slot leader uses these messages to manage the
+/// channel groups.
 #[derive(Clone, Debug)]
 pub enum Control {
+    /// The slot leader sends a channel's current assignment to a replica.
     Assign(Arc<Assignment>),
+    /// The slot leader asks a channel leader to hand over to this replica.
     Handover(Replica),
+    /// A status report to the slot leader, and the replica that sent it.
     Report(Report, Replica),
-    /// A node is alive, in this incarnation.
+    /// A liveness ping with the sender's current incarnation.
     Ping(Incarnation),
 }
 
-/// Which way something went, and for which group.
+/// Routing information of a message in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
+    /// Index of the link in [`Cluster::links`].
     pub link: u32,
+    /// The link's connection number at send time. The message is dropped if the link is reset before it arrives.
     pub connection: u32,
+    /// The group that the message belongs to.
     pub group: u16,
-    /// The fact that sent it, where the run is recorded.
+    /// The fact that sent the message, or `NO_FACT` if the run is not recorded.
     pub cause: FactId,
+    /// The generation of the group at the sender.
     pub generation: u64,
 }
 
-/// What happens.
+/// An entry of the event heap.
 #[derive(Clone, Debug)]
 pub enum Event {
-    Message { header: Header, message: Box<Envelope> },
-    Control { header: Header, control: Control },
-    Synced { node: u16, boot_id: u32 },
-    Timer { node: u16, boot_id: u32, at: u64 },
-    Resume { node: u16 },
+    /// A Raft message arrives at a node.
+    Message {
+        /// Routing information.
+        header: Header,
+        /// The message with its sender, destination and epoch.
+        message: Box<Envelope>,
+    },
+    /// A control message arrives at a node.
+    Control {
+        /// Routing information.
+        header: Header,
+        /// The content of the message.
+        control: Control,
+    },
+    /// A disk sync completes.
+    Synced {
+        /// The node that started the sync.
+        node: u16,
+        /// The node's `boot_id` when the sync started. The event is ignored if it has changed.
+        boot_id: u32,
+    },
+    /// A node's timer fires.
+    Timer {
+        /// The node that armed the timer.
+        node: u16,
+        /// The node's `boot_id` when the timer was armed. The event is ignored if it has changed.
+        boot_id: u32,
+        /// The global time that the timer was armed for. The event is ignored if the timer was rearmed since.
+        at: u64,
+    },
+    /// A pause ends, or a node restarts after a failed sync.
+    Resume {
+        /// The node to resume or restart.
+        node: u16,
+    },
+    /// The client with this index takes its next step.
     Client(u32),
+    /// The episode with this index in [`Cluster::episodes`] starts.
     StartEpisode(u32),
+    /// The episode with this index in [`Cluster::episodes`] ends.
     EndEpisode(u32),
-    Ping { node: u16, boot_id: u32 },
+    /// A node sends its periodic liveness ping.
+    Ping {
+        /// The node that sends the ping.
+        node: u16,
+        /// The node's `boot_id` when the ping was scheduled. The event is ignored if it has changed.
+        boot_id: u32,
+    },
+    /// The periodic invariant checks and the simulated operator run. This happens every 250 ms.
     Check,
 }
 
-/// How to run a plan.
+/// Options that control how a plan is run.
 #[derive(Clone, Copy, Debug)]
 pub struct RunOptions {
+    /// The deliberate bug to enable in all nodes, if any.
     pub mutant: Option<RaftMutant>,
+    /// Whether to check invariants.
     pub oracles: bool,
-    /// Print what happens from this many ms on, to that many.
+    /// Inclusive range of simulated time, in milliseconds, in which events are printed. `None` prints nothing.
     pub print: Option<(u64, u64)>,
-    /// Keep a hash of everything.
+    /// Whether to compute the trace hash.
     pub trace: bool,
-    /// Remember what happened and why (`explain.rs`).
+    /// Whether to record all events and their causes, for [`super::explain`].
     pub record: bool,
 }
 
@@ -80,56 +132,80 @@ impl Default for RunOptions {
     }
 }
 
-/// See the module.
+/// The complete state of one simulation run. A clone continues independently of the original.
+///
+/// Unless stated otherwise, times are in nanoseconds on the global simulated clock.
 #[derive(Clone)]
 pub struct Cluster {
+    /// The plan that is being run.
     pub plan: Plan,
+    /// The options of this run.
     pub options: RunOptions,
+    /// The current global time.
     pub now: u64,
+    /// Future events, ordered by time.
     pub heap: EventHeap<Event>,
+    /// All nodes, indexed by [`NodeNo`].
     pub nodes: Vec<Node>,
+    /// One directed link for each pair of nodes, indexed by [`Self::link_index`].
     pub links: Vec<Link>,
+    /// The current latency and fault rates of all links.
     pub net_conditions: NetConditions,
+    /// Random stream for network latency and faults.
     pub net_rng: Rng,
+    /// Random stream for disk latency and faults.
     pub disk_rng: Rng,
+    /// Random stream for all other choices, such as clock drift and compaction.
     pub choice_rng: Rng,
+    /// The simulated clients.
     pub clients: Vec<Client>,
+    /// Number of active client pauses. Clients start no operations while it is above 0.
     pub client_pauses: u32,
-    /// Nodes that are to vote: in the slot, and in each channel.
+    /// The nodes that should be the voters of each group. The simulated operator reconfigures the groups to match.
     pub target_voters: Vec<Vec<NodeNo>>,
-    /// Those of the plan, and of its branches that were taken.
+    /// All scheduled episodes, including those of the branches taken so far.
     pub episodes: Vec<Episode>,
-    /// Episodes in force.
+    /// Whether each entry of `episodes` is currently active.
     pub episode_active: Vec<bool>,
+    /// Number of the plan's branches that have been taken.
     pub branches_taken: usize,
+    /// All slot commands proposed so far, each with its channel. Log entries refer to a command by its index here.
     pub commands: Vec<(GroupNo, AssignCommand)>,
-    /// States behind snapshot ids.
+    /// The content of each slot snapshot, by snapshot id.
     pub snapshots: BTreeMap<u64, Arc<SlotState>>,
+    /// The ghost state that the oracles check against.
     pub ghost: Ghost,
-    /// What stores had that are gone: generation and durable end of each group.
+    /// The generation and durable log end that each replica had when its disk was wiped.
     pub wiped_log_ends: BTreeMap<(Replica, GroupNo), (u64, wukong_core::ids::Position)>,
+    /// Coverage counters of this run.
     pub coverage: Coverage,
+    /// Hash of the time, node and group of every replica input. It is used to check determinism.
     pub trace: TraceHash,
+    /// The first 16 violations. The run stops after the event that causes the first one.
     pub violations: Vec<Violation>,
-    /// Inputs handled by replicas.
+    /// Number of inputs handled by all replicas.
     pub inputs: u64,
-    /// When a second began, and how many had been handled by then.
+    /// Start time of the current one-second window, and the value of `inputs` at that time. Used to detect message
+    /// storms.
     rate_window: (u64, u64),
-    /// Of them, messages with entries.
+    /// Number of handled inputs that were messages with log entries.
     pub msgs_with_entries: u64,
+    /// Number of client operations started.
     pub ops_started: u64,
-    /// Inputs of replicas that this step caused on the same node.
+    /// Queued inputs that the current step produced for replicas on the same node, each with the fact that caused it.
     pub local_inputs: VecDeque<(NodeNo, GroupNo, FactId, Input)>,
-    /// Last write of each group in the sync that completes.
+    /// Reusable buffer for the generation and token of each group's last write in a completed sync.
     pub last_writes: Vec<Option<(u64, WriteToken)>>,
-    /// The step in progress handles a fetch.
+    /// Whether the current step handles a `Fetch` message.
     pub handling_fetch: bool,
+    /// Whether the recovery phase has started. No new faults start in that phase.
     pub recovering: bool,
-    /// What happened and why, where the run is recorded.
+    /// The recorded events and their causes. `None` unless [`RunOptions::record`] is set.
     pub recorder: Option<Box<Recorder>>,
 }
 
 impl Cluster {
+    /// Creates the cluster, starts all nodes, and schedules the clients and the plan's episodes.
     #[must_use]
     pub fn new(plan: Plan, options: RunOptions) -> Self {
         let groups = plan.channels + 1;
@@ -206,7 +282,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the branches of the plan that are due: from here on draws are others, and there are more faults.
+    /// Takes the plan's branches that are due. A branch reseeds all random streams and schedules additional episodes.
     fn take_due_branches(&mut self) {
         while let Some(b) = self.plan.branches.get(self.branches_taken).filter(|b| b.event <= self.inputs).cloned() {
             self.branches_taken += 1;
@@ -220,16 +296,18 @@ impl Cluster {
         }
     }
 
+    /// Returns the index in `links` of the link that carries messages from `from` to `to`.
     #[must_use]
     pub const fn link_index(&self, from: NodeNo, to: NodeNo) -> usize {
         from * self.plan.nodes + to
     }
 
+    /// Reports a violation of `invariant` at the current time.
     pub fn report_violation(&mut self, invariant: &'static str, message: String) {
         self.report_violation_with_facts(invariant, message, &[]);
     }
 
-    /// The same, and whose deeds contradict each other.
+    /// Reports a violation of `invariant`. `related` names the earlier facts that the current event contradicts.
     pub fn report_violation_with_facts(&mut self, invariant: &'static str, message: String, related: &[FactKind]) {
         if self.violations.len() < 16 {
             self.record_failure(related);
@@ -237,24 +315,28 @@ impl Cluster {
         }
     }
 
+    /// Returns `true` if the current time is within [`RunOptions::print`].
     pub fn is_printing(&self) -> bool {
         self.options.print.is_some_and(|(from, to)| (from..=to).contains(&(self.now / MS)))
     }
 
+    /// Prints `message` with the current time and the node number, if the time is within [`RunOptions::print`].
     pub fn print_event(&self, node: NodeNo, message: &dyn std::fmt::Display) {
         if self.is_printing() {
             println!("{:>10.3} n{node} {message}", self.now as f64 / MS as f64);
         }
     }
 
-    /// Runs until `until`, or until something is violated.
+    /// Processes events up to the time `until` or the first violation, and then advances the clock to `until`.
     pub fn run_to(&mut self, until: u64) {
         if self.run_until(until, u64::MAX) {
             self.now = self.now.max(until);
         }
     }
 
-    /// Runs until `until`, or so many inputs were handled, or something is violated. True: `until` it is.
+    /// Processes events up to the time `until`, the first violation, or a total of `inputs_max` inputs.
+    ///
+    /// Returns `false` if it stopped because of `inputs_max`.
     pub fn run_until(&mut self, until: u64, inputs_max: u64) -> bool {
         while self.violations.is_empty() && self.heap.next_at().is_some_and(|at| at <= until) {
             if self.inputs >= inputs_max {
@@ -263,13 +345,16 @@ impl Cluster {
             if self.branches_taken < self.plan.branches.len() {
                 self.take_due_branches();
             }
-            let (at, event) = self.heap.pop().expect("just seen");
-            // Messages that breed messages: nothing legal handles so much in so little time.
+            let (at, event) = self.heap.pop().expect("the loop condition checked that the heap is not empty");
+            // Detect message storms. A correct cluster never handles this many inputs in one second.
             let (window_start, inputs_before) = self.rate_window;
             if at > window_start + 1_000 * MS {
                 self.rate_window = (at, self.inputs);
             } else if self.inputs > inputs_before + 400_000 {
-                self.report_violation("storm", format!("{} inputs within a second", self.inputs - inputs_before));
+                self.report_violation(
+                    "storm",
+                    format!("message storm: {} inputs within one second", self.inputs - inputs_before),
+                );
             }
             self.now = at;
             self.handle_event(event);
@@ -298,7 +383,7 @@ impl Cluster {
         }
     }
 
-    /// A process does nothing while it is paused: what comes waits.
+    /// If `node` is paused, reschedules the event for the end of the pause and returns `true`.
     pub fn defer_if_paused(&mut self, node: NodeNo, event: impl FnOnce() -> Event) -> bool {
         let until = self.nodes[node].paused_until;
         if until > self.now {
@@ -329,7 +414,7 @@ impl Cluster {
         self.arm_timer(n);
     }
 
-    /// Schedules the node's next timer.
+    /// Arms the node's timer for its earliest deadline, unless the timer is already armed for that time or earlier.
     pub fn arm_timer(&mut self, n: NodeNo) {
         let node = &self.nodes[n];
         if !node.alive {
@@ -348,14 +433,14 @@ impl Cluster {
         }
     }
 
-    /// The node on which a replica lives now; None: that store is gone.
+    /// Returns the node that holds replica `r`, or `None` if the replica's store was wiped.
     #[must_use]
     pub fn locate(&self, r: Replica) -> Option<NodeNo> {
         let n = node_of(r);
         (n < self.nodes.len() && self.nodes[n].me() == r).then_some(n)
     }
 
-    /// Whether something of group `g` runs at node `n`.
+    /// Returns `true` if node `n` is alive and has a replica of group `g`.
     #[must_use]
     pub fn has_replica(&self, n: NodeNo, g: GroupNo) -> bool {
         self.nodes[n].alive && self.nodes[n].groups[g].is_some()

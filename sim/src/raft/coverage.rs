@@ -1,12 +1,12 @@
-//! States that a batch of runs must reach, and how often they were.
+//! Coverage counters, which show whether a sweep reached the states that it is meant to test.
 
 use std::collections::BTreeMap;
 
-/// Counts by name.
+/// Hit counts by state name.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
-/// What each batch must have seen at least once.
+/// The states that a sweep of at least 200 seeds must reach at least once.
 pub const REQUIRED: &[&str] = &[
     "elected",
     "campaigned",
@@ -50,31 +50,36 @@ pub const REQUIRED: &[&str] = &[
 ];
 
 impl Coverage {
+    /// Increments the counter `name`.
     pub fn hit(&mut self, name: &'static str) {
         *self.0.entry(name).or_default() += 1;
     }
 
+    /// Adds `n` to the counter `name`.
     pub fn add_hits(&mut self, name: &'static str, n: u64) {
         *self.0.entry(name).or_default() += n;
     }
 
+    /// Adds all counters of `other` to these counters.
     pub fn merge(&mut self, other: &Self) {
         for (name, n) in &other.0 {
             *self.0.entry(name).or_default() += n;
         }
     }
 
+    /// Returns the value of the counter `name`, or 0 if it was never hit.
     #[must_use]
     pub fn get(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// Those of a list that were never seen.
+    /// Returns the names in `required` that were never hit.
     #[must_use]
     pub fn missing(&self, required: &[&'static str]) -> Vec<&'static str> {
         required.iter().copied().filter(|n| self.get(n) == 0).collect()
     }
 
+    /// Iterates over the counters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         self.0.iter().map(|(n, c)| (*n, *c))
     }

@@ -1,4 +1,7 @@
-//! What a node has durably: for each group exactly what its completed writes left. A crash keeps a prefix of the writes in flight.
+//! The simulated disk of a node.
+//!
+//! The durable state of each group contains exactly the writes that have completed. A crash keeps a prefix of the
+//! writes in flight.
 
 use super::GroupNo;
 use std::collections::VecDeque;
@@ -10,21 +13,24 @@ use wukong_core::raft::group::{Op, Ops, StoredState};
 use wukong_core::raft::journal::WriteToken;
 use wukong_core::raft::message::{Body, Entry, Item, Snapshot};
 
-/// Items of a log with their content.
+/// A Raft log together with the content of its entries.
 #[derive(Clone, Debug, Default)]
 pub struct ItemLog {
+    /// The shape of the log: its base, its end and its epoch markers.
     pub log: Log,
-    /// Entries above the base.
+    /// The entries after the log base, in index order.
     entries: VecDeque<Entry>,
 }
 
 impl ItemLog {
+    /// Returns the entry at `index`, or `None` if it is compacted or beyond the end of the log.
     #[must_use]
     pub fn get(&self, index: u64) -> Option<&Entry> {
         let n = index.checked_sub(self.log.base.index + 1)?;
         self.entries.get(n as usize)
     }
 
+    /// Appends entries and epoch markers to the end of the log.
     pub fn append(&mut self, items: impl IntoIterator<Item = Item>) {
         for item in items {
             match item {
@@ -37,22 +43,26 @@ impl ItemLog {
         }
     }
 
+    /// Removes all items after the position `keep`.
     pub fn truncate(&mut self, keep: Position) {
         self.log.truncate(keep);
         self.entries.truncate((self.log.end().index - self.log.base.index) as usize);
     }
 
+    /// Removes the entries up to and including `base`, which becomes the new log base.
     pub fn compact_to(&mut self, base: Position) {
         let removed = base.index.saturating_sub(self.log.base.index) as usize;
         self.entries.drain(..removed.min(self.entries.len()));
         self.log.rebase(base);
     }
 
+    /// Discards the whole log and starts an empty one at `base`.
     pub fn restart_at(&mut self, base: Position) {
         self.log = Log::starting_at(base);
         self.entries.clear();
     }
 
+    /// Returns the entries in `from..=to` that fit in `max_bytes`. The first entry is returned even if it is larger.
     #[must_use]
     pub fn range(&self, from: u64, to: u64, max_bytes: usize) -> Vec<Entry> {
         let mut bytes = 0;
@@ -67,7 +77,7 @@ impl ItemLog {
             .collect()
     }
 
-    /// Applies what a write does to the log.
+    /// Applies a write operation to the log. Operations that do not affect the log are ignored.
     pub fn apply(&mut self, op: &Op) {
         match op {
             Op::Append(items) => self.append(items.iter().cloned()),
@@ -80,26 +90,33 @@ impl ItemLog {
     }
 }
 
-/// One group's durable state.
+/// The on-disk state of one replica.
 #[derive(Clone, Debug)]
 pub struct DurableState {
+    /// The generation of the group. It increases when a channel is deleted and created again.
     pub generation: u64,
+    /// The epoch in the hard state.
     pub epoch: Epoch,
+    /// The vote in the hard state, or `None` if the replica has not voted in `epoch`.
     pub voted_for: Option<Replica>,
+    /// The durable log.
     pub items: ItemLog,
-    /// Config at the base, and its index.
+    /// The index and content of the config in effect at the log base.
     pub base_config: (u64, Arc<Config>),
+    /// The latest snapshot, if any.
     pub snapshot: Option<Arc<Snapshot>>,
+    /// The highest persisted commit index. It may be behind the real commit index.
     pub commit_hint: u64,
-    /// A record at this index is damaged; found at the next start.
+    /// The index of a corrupt entry, if any. The corruption is detected at the next start.
     pub corrupt_at: Option<u64>,
-    /// Damaged and not yet whole again.
+    /// Whether corruption was detected and has not been repaired yet.
     pub needs_repair: bool,
-    /// Where the log ended before it was damaged: that much may have been acknowledged.
+    /// The log end before corruption truncated the log. The replica may have acknowledged entries up to this position.
     pub end_before_corruption: Option<Position>,
 }
 
 impl DurableState {
+    /// Creates the state of a new replica with an empty log and the given initial config.
     #[must_use]
     pub fn new(generation: u64, config: Arc<Config>) -> Self {
         Self {
@@ -116,6 +133,7 @@ impl DurableState {
         }
     }
 
+    /// Applies the operations of a completed write.
     pub fn apply(&mut self, ops: Ops) {
         for op in ops {
             if let Op::Append(items) = op {
@@ -137,7 +155,8 @@ impl DurableState {
         }
     }
 
-    /// What a process finds at its start. Damage cuts the log below it.
+    /// Returns the state that a starting process loads. If an entry is corrupt, the log is first truncated to just
+    /// before that entry.
     pub fn recover(&mut self) -> StoredState {
         if let Some(at) = self.corrupt_at.take()
             && at > self.items.log.base.index
@@ -171,25 +190,30 @@ impl DurableState {
     }
 }
 
-/// A write that was handed to the disk.
+/// A write that was submitted to the disk and is not durable yet.
 #[derive(Clone, Debug)]
 pub struct PendingWrite {
+    /// The group that issued the write.
     pub group: GroupNo,
+    /// The generation of that group. The write is discarded if the channel has been recreated since.
     pub generation: u64,
+    /// The token that reports the completion to the replica.
     pub token: WriteToken,
+    /// The operations, which are applied atomically.
     pub ops: Ops,
 }
 
-/// A node's disk: one queue, synced batch by batch.
+/// A node's disk. All groups share one write queue, which is synced in batches.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
+    /// The writes that are not durable yet, oldest first.
     pub queue: VecDeque<PendingWrite>,
-    /// Writes of the batch being synced, at the front of the queue.
+    /// Number of writes at the front of `queue` that the current sync covers. 0 if no sync is running.
     pub syncing: usize,
-    /// Added to each sync, in ns.
+    /// Extra latency of each sync, in nanoseconds.
     pub extra_latency: u64,
-    /// The next sync fails.
+    /// Whether the next sync fails.
     pub fail_next_sync: bool,
-    /// Reads of the log fail, in a thousand.
+    /// Probability that a log read fails, per mille.
     pub read_fault_rate: u32,
 }

@@ -1,4 +1,5 @@
-//! Steps of replicas: what enters them, and where their outputs go.
+//! Drives the replicas and the channel controllers: feeds them inputs, and routes their outputs to the simulated
+//! network, disks and clients.
 
 use super::cluster::{Cluster, Control, Event, Header};
 use super::disk::{DurableState, PendingWrite};
@@ -14,19 +15,20 @@ use wukong_core::slot::control::{Controller, ControllerAction, FenceResponse};
 use wukong_core::store::rows::Assignment;
 
 impl Cluster {
-    /// One input of one replica, and everything that it causes at once.
+    /// Passes `input` to the replica of group `g` on node `n`, and then handles all local inputs that result from it.
     pub fn step(&mut self, n: NodeNo, g: GroupNo, input: Input) {
         self.step_once(n, g, input);
         self.drain_local_inputs();
     }
 
-    /// What steps caused on the same node.
+    /// Handles queued local inputs until none is left. Reports a violation if the queue never drains.
     pub fn drain_local_inputs(&mut self) {
         let inputs_before = self.inputs;
         while let Some((n, g, cause, input)) = self.local_inputs.pop_front() {
             if self.inputs > inputs_before + 100_000 {
                 self.local_inputs.clear();
-                return self.report_violation("storm", format!("n{n} g{g} never comes to rest: {input:?}"));
+                return self
+                    .report_violation("storm", format!("n{n} g{g} keeps producing local inputs in a loop: {input:?}"));
             }
             if self.has_replica(n, g) {
                 self.set_cause(cause);
@@ -36,7 +38,7 @@ impl Cluster {
         }
     }
 
-    /// Input of a replica on the same node, after this step.
+    /// Queues an input for a local replica. It is handled after the current step.
     pub fn queue_input(&mut self, n: NodeNo, g: GroupNo, input: Input) {
         let cause = self.current_cause();
         self.local_inputs.push_back((n, g, cause, input));
@@ -63,7 +65,7 @@ impl Cluster {
         self.handling_fetch = matches!(&input, Input::Message(m) if matches!(m.message, Message::Fetch(_)));
         live.raft.step(local_now, input);
         if live.raft.is_leader() {
-            // Whoever takes what is committed takes it at once.
+            // The simulator distributes committed entries immediately.
             live.raft.advance_distributed(live.raft.hw());
         }
         node.deadlines[g] = live.raft.deadline();
@@ -110,7 +112,8 @@ impl Cluster {
             Output::ReadReady { ctx, index } => self.on_read_ready(n, g, ctx, index.map_err(|_| ())),
             Output::Role { role, .. } => self.on_role(n, g, role),
             Output::ReadSnapshot { to, id, offset } => {
-                // A few chunks, so that transfers are interrupted; the content is looked up by the id at the end.
+                // A snapshot has several chunks so that faults can interrupt the transfer. The chunks are dummy bytes:
+                // the follower looks up the real state by snapshot id.
                 let chunk = self.snapshots.contains_key(&id).then(|| {
                     let last = offset + 8 >= SNAPSHOT_BYTES;
                     (bytes::Bytes::from_static(&[0; 8]), last)
@@ -166,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// When what leaves now arrives, if it does, and under which header.
+    /// Returns the header and the arrival times of a message that is sent now.
     fn route(&mut self, from: NodeNo, to: NodeNo, g: GroupNo, generation: u64) -> (Header, Arrivals) {
         let link = self.link_index(from, to);
         let arrivals = if from == to {
@@ -179,6 +182,8 @@ impl Cluster {
         (header, arrivals)
     }
 
+    /// Delivers a Raft message. The message is dropped if the link was reset or the node is down, and deferred if the
+    /// node is paused.
     pub fn on_message(&mut self, header: Header, message: Box<Envelope>) {
         let Header { connection, generation, cause, .. } = header;
         let (link, g) = (header.link as usize, usize::from(header.group));
@@ -232,13 +237,14 @@ impl Cluster {
             if from_leader && self.options.oracles && self.nodes[n].groups[g].as_ref().is_some_and(still_campaigning) {
                 self.report_violation(
                     "liveness",
-                    format!("n{n} g{g} goes on campaigning in an epoch that has a leader"),
+                    format!("n{n} g{g} is still a candidate after a message from the leader of its epoch"),
                 );
             }
         }
     }
 
-    /// A channel's replica is made when something of its generation is first heard; an older generation goes.
+    /// Creates the replica of channel `g` on node `n`, unless one of this or a newer generation exists. A replica of an
+    /// older generation is replaced.
     pub fn ensure_replica(&mut self, n: NodeNo, g: GroupNo, generation: u64) {
         let known_generation = self.nodes[n].groups[g].as_ref().map(|l| l.generation);
         if g == SLOT || known_generation.is_some_and(|k| k >= generation) {
@@ -256,10 +262,10 @@ impl Cluster {
         self.nodes[n].durable[g] = Some(durable);
         self.nodes[n].deadlines[g] = live.raft.deadline();
         self.nodes[n].groups[g] = Some(live);
-        self.record_replica_start(n, g, "is made");
+        self.record_replica_start(n, g, "is created");
     }
 
-    /// A replica from what the disk holds.
+    /// Builds an in-memory replica from its durable state.
     pub fn recover_replica(&mut self, n: NodeNo, g: GroupNo, durable: &mut DurableState) -> LiveReplica {
         let node = &self.nodes[n];
         let timing =
@@ -298,7 +304,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a batch of the node's disk, unless one runs.
+    /// Starts syncing all queued writes of node `n`, unless a sync is already running.
     pub fn start_sync(&mut self, n: NodeNo) {
         let disk = &mut self.nodes[n].disk;
         if disk.syncing > 0 || disk.queue.is_empty() {
@@ -310,6 +316,7 @@ impl Cluster {
         self.heap.push(self.now + latency, Event::Synced { node: n as u16, boot_id });
     }
 
+    /// Completes a disk sync: makes its writes durable, notifies the replicas, and starts the next sync.
     pub fn on_synced(&mut self, n: NodeNo, boot_id: u32) {
         if !self.nodes[n].alive || self.nodes[n].boot_id != boot_id {
             return;
@@ -321,7 +328,7 @@ impl Cluster {
         if std::mem::take(&mut self.nodes[n].disk.fail_next_sync) {
             return self.on_sync_failed(n);
         }
-        // One completion for each group: that of its last write speaks for all before it.
+        // Each group gets one completion. The token of its last write also covers its earlier writes.
         let mut last_writes = std::mem::take(&mut self.last_writes);
         last_writes.clear();
         last_writes.resize(self.nodes[n].groups.len(), None);
@@ -345,7 +352,8 @@ impl Cluster {
         self.arm_timer(n);
     }
 
-    /// Entries are committed here: the slot's are applied.
+    /// Applies the slot's committed entries up to `hw` on node `n`, and passes the changed assignments to the
+    /// controllers. Does nothing for channel groups.
     pub fn on_committed(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         if g != SLOT {
             return;
@@ -394,7 +402,7 @@ impl Cluster {
         self.maybe_start_controllers(n);
     }
 
-    /// A slot leader that has applied everything takes charge of the channels.
+    /// Starts a controller for each channel, once node `n` leads the slot and has applied all committed entries.
     fn maybe_start_controllers(&mut self, n: NodeNo) {
         let is_slot_leader = self.nodes[n].is_slot_leader();
         if !is_slot_leader || self.nodes[n].controllers_active {
@@ -429,6 +437,7 @@ impl Cluster {
         }
     }
 
+    /// Ticks the controllers on node `n` whose deadline has passed.
     pub fn tick_controllers(&mut self, n: NodeNo) {
         let local_now = self.nodes[n].local_time(self.now);
         let due: Vec<GroupNo> =
@@ -441,6 +450,7 @@ impl Cluster {
         }
     }
 
+    /// Executes all pending actions of the controller for channel `g` on node `n`.
     pub fn drain_controller(&mut self, n: NodeNo, g: GroupNo) {
         while let Some(step) = self.nodes[n].controllers.get_mut(&g).and_then(Controller::poll) {
             let Some(c) = self.nodes[n].controllers.get(&g) else { return };
@@ -469,6 +479,7 @@ impl Cluster {
         self.arm_timer(n);
     }
 
+    /// Sends a control message over the simulated network, which may lose or duplicate it.
     pub fn send_control(&mut self, from: NodeNo, to: NodeNo, g: GroupNo, generation: u64, control: &Control) {
         let (header, arrivals) = self.route(from, to, g, generation);
         for at in [arrivals.first, arrivals.duplicate].into_iter().flatten() {
@@ -476,15 +487,17 @@ impl Cluster {
         }
     }
 
-    /// To whoever leads the slot.
+    /// Sends a control message to the slot leader.
     fn send_to_slot_leader(&mut self, n: NodeNo, g: GroupNo, control: Control) {
-        // A node outside the slot's members does not know who leads it: it tells all.
+        // A node that is not a member of the slot does not know the leader, so broadcast to all nodes.
         let generation = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation);
         for to in 0..self.plan.nodes {
             self.send_control(n, to, g, generation, &control);
         }
     }
 
+    /// Delivers a control message. The message is dropped if the link was reset or the node is down, and deferred if
+    /// the node is paused.
     pub fn on_control(&mut self, header: Header, control: Control) {
         let Header { connection, generation, cause, .. } = header;
         let (link, g) = (header.link as usize, usize::from(header.group));
@@ -542,7 +555,8 @@ impl Cluster {
         }
     }
 
-    /// The slot leader looks after the channels whose leader is silent, or is another process now.
+    /// On the slot leader, starts an election for each channel whose leader was wiped, has restarted, or has not sent a
+    /// ping for 1.5 s.
     fn replace_lost_leaders(&mut self, n: NodeNo) {
         if !self.nodes[n].controllers_active {
             return;
@@ -567,6 +581,7 @@ impl Cluster {
         }
     }
 
+    /// Sends a liveness ping from node `n` to the slot leader, and schedules the next one in 300 ms.
     pub fn send_ping(&mut self, n: NodeNo, boot_id: u32) {
         if !self.nodes[n].alive || self.nodes[n].boot_id != boot_id {
             return;
@@ -580,8 +595,8 @@ impl Cluster {
     }
 }
 
-/// How many entries a learner may lack when it becomes a voter.
+/// Maximum number of entries that a learner may be behind when it is promoted to voter.
 pub const CATCH_UP_ENTRIES: u64 = 8;
 
-/// Size that a snapshot pretends to have: four chunks.
+/// Simulated size of a slot snapshot, in bytes. It is sent as four chunks of 8 bytes.
 pub const SNAPSHOT_BYTES: u64 = 32;

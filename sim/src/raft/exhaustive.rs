@@ -1,6 +1,8 @@
-//! Small worlds, exhaustively: three replicas of one group, a few epochs and entries, one crash; every order in which messages
-//! arrive, writes complete, timers fire and processes die. All oracles that look at a state look at each. A message that never
-//! arrives is lost; time passes only where a timer fires.
+//! A bounded model checker for one group of three replicas.
+//!
+//! Within small bounds (a few epochs and entries, one crash), the search tries every order of message deliveries, write
+//! completions, timers and crashes. The time-independent oracles check every state. Message loss is modeled by never
+//! delivering a message. Time advances only when a timer fires.
 
 use super::cluster::{Cluster, Control, Event, RunOptions};
 use super::coverage::Coverage;
@@ -19,25 +21,30 @@ use wukong_core::store::rows::Assignment;
 use wukong_core::tables::assignment::{AssignCommand, reduce};
 use wukong_core::time::Instant;
 
-/// Replicas.
+/// Number of replicas in the group.
 const REPLICAS: usize = 3;
-/// Where the slot's decisions come from, in an assigned world: a node of its own, that never fails.
+/// The node that acts as slot leader when the group is an assigned channel group. It holds no replica and never fails.
 const SLOT_LEADER: NodeNo = REPLICAS;
-/// More worlds than this do not wait: then the youngest is looked at first.
+/// Queue length above which the search switches from breadth-first to depth-first, to limit memory use.
 const QUEUE_MAX: usize = 60_000;
 
-/// How much may happen in one history.
+/// Limits on what can happen in one execution, that is, on one path from the initial state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
+    /// The highest epoch that a replica may reach.
     pub epochs: u64,
+    /// Maximum number of proposed entries.
     pub entries: u8,
+    /// Maximum number of crashes.
     pub crashes: u8,
-    /// Elections that begin: timeouts, or the slot's decision.
+    /// Maximum number of elections, started by a timeout or by the slot leader.
     pub elections: u8,
-    /// Other timers that fire: beats, repetitions, settling.
+    /// Maximum number of other timer ticks, such as heartbeats, retries and quiescence.
     pub ticks: u8,
+    /// Maximum number of reads.
     pub reads: u8,
-    /// It begins with n0 leading epoch 1, and everything said; else before anything happened.
+    /// If `true`, the search starts with n0 as leader of epoch 1 and no messages in flight. If `false`, it starts right
+    /// after boot.
     pub start_with_leader: bool,
 }
 
@@ -47,45 +54,53 @@ impl Default for Bounds {
     }
 }
 
-/// What may happen next.
+/// A transition from one state to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A message under way arrives.
+    /// Delivers the in-flight message with this index.
     Deliver(u16),
-    /// The oldest write of a node is durable.
+    /// Makes the oldest pending write of this node durable.
     Sync(u8),
-    /// A node's timer fires.
+    /// Fires the timer of this node.
     FireTimer(u8),
+    /// Proposes one entry on this node.
     Propose(u8),
+    /// Starts a read on this node.
     Read(u8),
-    /// A process dies, of its writes in flight so many survive, and another one starts.
+    /// Crashes and restarts a node. The fields are the node and the number of its pending writes that survive.
     Crash(u8, u8),
-    /// The slot elects.
+    /// Makes the slot leader start an election for the channel.
     Elect,
 }
 
-/// What was seen.
+/// The statistics and the verdict of a search.
 #[derive(Clone, Debug, Default)]
 pub struct SearchResult {
+    /// Number of distinct states visited.
     pub states: u64,
+    /// Number of transitions tried.
     pub steps: u64,
+    /// Number of actions on the longest path to an expanded state.
     pub depth: u32,
-    /// Every state within the bounds was looked at.
+    /// `false` if the search stopped at the state limit. Only meaningful if there is no violation.
     pub complete: bool,
-    /// The first broken rule, and how to get there.
+    /// The first violation found, with a description of each action that leads to it.
     pub violation: Option<(Violation, Vec<String>)>,
 }
 
-/// A state.
+/// One state in the search graph.
 #[derive(Clone)]
 struct SearchState {
     cluster: Cluster,
     group: GroupNo,
+    /// Undelivered messages, each with its digest.
     in_flight: Vec<(u64, Event)>,
     limits: Bounds,
+    /// The part of `limits` that this path has not used yet.
     remaining: Bounds,
-    /// Commands that the authority applied.
+    /// Number of commands that the slot leader has applied.
     applied: usize,
+    /// Cached digest of each replica's state.
     digests: [u64; REPLICAS],
 }
 
@@ -95,7 +110,10 @@ fn base_plan(assigned: bool) -> Plan {
     Plan { nodes, voters: REPLICAS, channels, clients: 0, lease: false, drift_ppm: 0, episodes: Vec::new(), ..plan }
 }
 
-/// Text without what differs between histories that are alike: times only count as far past, near, or never.
+/// Hashes the `Debug` text of a value so that equivalent states get the same hash.
+///
+/// The RNG state is skipped. Each `Instant` is reduced to one of five classes: never, far future, near future, near
+/// past or far past.
 fn digest(text: &str, now: u64) -> u64 {
     const ELECTION_TIMEOUT: u64 = 1_000 * super::MS;
     let mut trace = TraceHash::default();
@@ -155,7 +173,7 @@ impl SearchState {
         state
     }
 
-    /// n0 becomes leader, and everything that follows from that happens.
+    /// Makes n0 the leader, and then completes all writes and delivers all messages.
     fn elect_initial_leader(&mut self) {
         if self.group == SLOT {
             self.remaining.elections += 1;
@@ -167,11 +185,11 @@ impl SearchState {
             let Some(action) = node_with_writes.map(|n| Action::Sync(n as u8)).or(next) else { break };
             self.apply(action);
         }
-        assert!(self.is_leader(0), "n0 leads");
+        assert!(self.is_leader(0), "n0 must be the leader after the initial election");
         self.remaining = self.limits;
     }
 
-    /// The authority applies what it was asked for, at once.
+    /// Applies the proposed slot commands on the slot leader immediately, without replicating them.
     fn apply_commands(&mut self) {
         while let Some((group, command)) = self.cluster.commands.get(self.applied).cloned() {
             self.applied += 1;
@@ -200,7 +218,8 @@ impl SearchState {
         self.cluster.drain_controller(SLOT_LEADER, group);
     }
 
-    /// What was sent is under way; the world has no other clock.
+    /// Moves the sent messages from the event heap to `in_flight`. All other events are discarded, because the search
+    /// decides what happens next.
     fn collect_messages(&mut self) {
         self.cluster.drain_local_inputs();
         while let Some((_, event)) = self.cluster.heap.pop() {
@@ -218,7 +237,7 @@ impl SearchState {
                 _ => continue,
             };
             let hash = digest(&text, self.cluster.now);
-            // Two of a kind do what one does, twice.
+            // Keep only one copy of identical messages. A second copy would only repeat the effect of the first.
             if !self.in_flight.iter().any(|(h, _)| *h == hash) {
                 self.in_flight.push((hash, event));
             }
@@ -229,7 +248,7 @@ impl SearchState {
         self.in_flight = in_flight;
     }
 
-    /// Whatever happens, this will change nothing: its receiver is past it, durably.
+    /// Returns `true` if a message can no longer have any effect, because its destination has durably moved past it.
     fn is_stale(&self, event: &Event) -> bool {
         let Event::Message { message: m, .. } = event else { return false };
         let state_of = |r| {
@@ -244,7 +263,7 @@ impl SearchState {
             Message::PreVoteResp { next_epoch, granted: true, .. } => *next_epoch <= disk.epoch,
             Message::PreVoteResp { next_epoch, .. } => *next_epoch <= disk.epoch && m.epoch <= disk.epoch,
             Message::PreVoteReq { next_epoch, .. } => {
-                // Its sender is past it, and would learn nothing.
+                // The sender has moved past this pre-vote and would learn nothing from the response.
                 state_of(m.from)
                     .is_some_and(|(sender_disk, _)| *next_epoch <= sender_disk.epoch && disk.epoch <= sender_disk.epoch)
             }
@@ -255,20 +274,21 @@ impl SearchState {
         }
     }
 
-    /// Takes notice of how node `n` stands now.
+    /// Recomputes the digest of node `n` from its replica, durable state and pending writes.
     fn update_digest(&mut self, n: NodeNo) {
         let node = &self.cluster.nodes[n];
         let g = self.group;
         let mut text = String::with_capacity(4_096);
         let raft = node.groups[g].as_ref().map(|l| (l.generation, &l.raft));
-        write!(text, "{} {raft:?} {:?} {:?}", node.incarnation, node.durable[g], node.disk.queue).expect("a string");
+        write!(text, "{} {raft:?} {:?} {:?}", node.incarnation, node.durable[g], node.disk.queue)
+            .expect("writing to a String cannot fail");
         self.digests[n] = digest(&text, self.cluster.now);
     }
 
     fn hash(&self) -> u64 {
         let mut trace = TraceHash::default();
         self.digests.iter().for_each(|d| trace.add_u64(*d));
-        // In whatever order they left.
+        // Use a sum, so that the hash does not depend on the order of the messages.
         trace.add_u64(self.in_flight.iter().fold(0, |sum: u64, (h, _)| sum.wrapping_add(h.wrapping_mul(h | 1))));
         let remaining = &self.remaining;
         trace.add_u64(
@@ -276,9 +296,9 @@ impl SearchState {
         );
         trace.add_u64(u64::from(remaining.ticks) | u64::from(remaining.reads) << 8);
         let mut text = String::with_capacity(1_024);
-        write!(text, "{:?}", self.cluster.ghost.groups).expect("a string");
+        write!(text, "{:?}", self.cluster.ghost.groups).expect("writing to a String cannot fail");
         if self.group != SLOT {
-            write!(text, "{:?}", self.cluster.nodes[SLOT_LEADER].controllers).expect("a string");
+            write!(text, "{:?}", self.cluster.nodes[SLOT_LEADER].controllers).expect("writing to a String cannot fail");
         }
         trace.add_u64(digest(&text, self.cluster.now));
         trace.value()
@@ -300,7 +320,7 @@ impl SearchState {
             if self.remaining.crashes > 0 && has_replica {
                 actions.extend((0..=writes).map(|surviving| Action::Crash(n as u8, surviving as u8)));
             }
-            // All nodes being equal, n0 is the first to stand; of two that follow it, n1.
+            // Symmetry reduction: only n0 may start the first election, or n1 if n0 is the initial leader.
             let is_first_election = self.group == SLOT && self.remaining.elections == self.limits.elections;
             let may_be_first = n == 0 || self.limits.start_with_leader && n == 1;
             let timers =
@@ -321,7 +341,7 @@ impl SearchState {
         actions
     }
 
-    /// False: that goes beyond the bounds.
+    /// Applies `action` and checks the new state. Returns `false` if the action exceeds the bounds.
     fn apply(&mut self, action: Action) -> bool {
         let g = self.group;
         let touched = match action {
@@ -396,6 +416,8 @@ impl SearchState {
         true
     }
 
+    /// Advances the clock to the deadline of node `n` and ticks its replica. Returns `false` if this exceeds the limit
+    /// on elections or ticks.
     fn fire_timer(&mut self, n: NodeNo) -> bool {
         let was_leader = self.is_leader(n);
         let deadline = self.cluster.nodes[n].deadlines[self.group];
@@ -422,7 +444,7 @@ impl SearchState {
         self.cluster.links = links;
         self.cluster.start(n);
         if self.group != SLOT {
-            // A node tells the slot's leader which process it is.
+            // Pings are not modeled, so give the slot leader the new incarnation directly.
             self.cluster.nodes[SLOT_LEADER].last_pings[n] = (self.cluster.now, self.cluster.nodes[n].incarnation);
         }
     }
@@ -441,23 +463,26 @@ impl SearchState {
                 }
                 _ => String::new(),
             },
-            Action::Sync(n) => format!("n{n} its oldest write is durable"),
-            Action::FireTimer(n) => format!("n{n} its timer fires"),
-            Action::Propose(n) => format!("n{n} an append"),
-            Action::Read(n) => format!("n{n} a read"),
-            Action::Crash(n, surviving) => format!("n{n} dies, {surviving} writes in flight survive, and starts again"),
-            Action::Elect => "the slot elects".to_owned(),
+            Action::Sync(n) => format!("n{n} syncs its oldest write"),
+            Action::FireTimer(n) => format!("n{n} timer fires"),
+            Action::Propose(n) => format!("n{n} proposes an entry"),
+            Action::Read(n) => format!("n{n} starts a read"),
+            Action::Crash(n, surviving) => format!("n{n} crashes and restarts; {surviving} pending writes survive"),
+            Action::Elect => "the slot leader starts an election".to_owned(),
         }
     }
 }
 
-/// Looks at every state within the bounds, or at `most` of them, breadth first.
+/// Visits the states within `bounds` breadth-first, and stops at the first violation or after `states_max` states.
+///
+/// If `assigned` is `true`, the group is a channel group whose leader the slot assigns. Otherwise, it is an elected
+/// group.
 #[must_use]
 pub fn search(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>, states_max: u64) -> SearchResult {
     let root = SearchState::new(assigned, bounds, mutant);
     let start = root.clone();
     let mut visited: HashSet<u64> = HashSet::from([root.hash()]);
-    // How each state was reached: from which one, by which choice.
+    // For each state, the index of its parent and the action that led to it.
     let mut parents: Vec<(u32, Action)> = vec![(0, Action::Elect)];
     let mut queue: VecDeque<(u32, u32, SearchState)> = VecDeque::from([(0, 0, root)]);
     let mut result = SearchResult { states: 1, complete: true, ..SearchResult::default() };
@@ -489,7 +514,7 @@ pub fn search(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>, states
     result
 }
 
-/// The choices that led to the last path.
+/// Replays the path from the initial `state` to the last entry of `parents`, and returns a description of each action.
 fn describe_path(mut state: SearchState, parents: &[(u32, Action)]) -> Vec<String> {
     let mut actions = Vec::new();
     let mut at = parents.len() - 1;

@@ -1,4 +1,6 @@
-//! Why a check failed: the facts that led there, walked backwards (`record.rs` keeps them).
+//! Explains a violation by following the causes of the failing event backwards.
+//!
+//! The events ("facts") and their causes are recorded by [`super::recorder`].
 
 use super::cluster::{Cluster, RunOptions};
 use super::plan::Plan;
@@ -10,38 +12,50 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write;
 use wukong_check::history::Violation;
 
-/// Which moment is to be explained.
+/// The event to explain.
 #[derive(Clone, Copy, Debug)]
 pub enum ExplainTarget<'a> {
-    /// The first failure, or the first of this check.
+    /// The first violation of the named invariant, or of any invariant if `None`.
     Failure(Option<&'a str>),
-    /// The last decisive fact of a replica up to a time in ms.
-    Replica { node: NodeNo, group: GroupNo, until: u64 },
+    /// The last significant change of a replica up to a given time.
+    Replica {
+        /// The node that holds the replica.
+        node: NodeNo,
+        /// The group of the replica.
+        group: GroupNo,
+        /// The simulated time at which the run stops, in milliseconds.
+        until: u64,
+    },
 }
 
-/// A link of the chain: a fact, and how it brought about a later one.
+/// One link of a causal chain: a fact and the later fact that it caused.
 #[derive(Clone, Copy, Debug)]
 pub struct ChainLink {
+    /// The fact that is the cause.
     pub fact: FactId,
+    /// The way in which `fact` caused `effect`.
     pub kind: CauseKind,
-    /// The later one; itself at the end of the chain.
+    /// The later fact. It equals `fact` at the end of the chain.
     pub effect: FactId,
 }
 
-/// See the module.
+/// The facts that led to a violation or to the state of a replica.
 #[derive(Clone, Debug)]
 pub struct CausalChain {
+    /// The plan that was run.
     pub plan: Plan,
+    /// The explained violation, or `None` if the target was a replica.
     pub violation: Option<Violation>,
+    /// All facts of the run, indexed by [`FactId`].
     pub facts: Vec<Fact>,
-    /// In the order of the run.
+    /// The facts that belong to the chain, in chronological order.
     pub links: Vec<ChainLink>,
 }
 
-/// Runs a plan again with recording on, and walks back from the moment.
+/// Runs `plan` with recording enabled, and returns the closest causes of `target`. The chain has at most `lines` facts.
 ///
 /// # Errors
-/// Nothing failed, or nothing happened there.
+/// Returns an error if the requested violation does not occur, or if the requested replica has no recorded change.
 pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, lines: usize) -> Result<CausalChain, String> {
     let mut cluster = Cluster::new(plan.clone(), RunOptions { record: true, ..options });
     let until = if let ExplainTarget::Replica { until, .. } = target { until } else { u64::MAX };
@@ -49,18 +63,20 @@ pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, lines: u
     if cluster.violations.is_empty() && until > plan.duration_ms {
         cluster.run_recovery();
     }
-    let recorder = cluster.recorder.take().ok_or("not recorded")?;
+    let recorder = cluster.recorder.take().ok_or("the run was not recorded")?;
     let (roots, violation) = match target {
         ExplainTarget::Failure(check) => {
             let found = cluster.violations.iter().position(|v| check.is_none_or(|c| c == v.invariant));
             let index = found.ok_or_else(|| match (cluster.violations.first(), check) {
-                (Some(v), Some(c)) => format!("{c} does not fail here; {} does: {}", v.invariant, v.message),
-                _ => "nothing fails here".to_owned(),
+                (Some(v), Some(c)) => format!("{c} is not violated in this run, but {} is: {}", v.invariant, v.message),
+                _ => "this run has no violation to explain".to_owned(),
             })?;
             (recorder.failures[index].clone(), Some(cluster.violations[index].clone()))
         }
         ExplainTarget::Replica { node, group, .. } => {
-            let last = recorder.find(FactKind::LastChange(node, group)).ok_or("nothing happened to that replica")?;
+            let last = recorder
+                .find(FactKind::LastChange(node, group))
+                .ok_or("this replica has no recorded change to explain")?;
             (vec![(last, CauseKind::Failure)], None)
         }
     };
@@ -68,11 +84,13 @@ pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, lines: u
     Ok(CausalChain { plan: plan.clone(), violation, facts: recorder.facts, links })
 }
 
-/// How far a fact is, the youngest of equals first; what it is a cause of, and how.
+/// A min-heap entry: the distance from a root, the fact (newest first among equal distances), its effect, and the kind
+/// of cause.
 type QueueEntry = Reverse<(u64, Reverse<FactId>, FactId, CauseKind)>;
 
-/// The nearest causes of `roots`, at most `lines`. Near is what sent, wrote, voted or acknowledged; far is what changed nothing,
-/// and what belongs to other groups.
+/// Returns the `lines` facts that are closest to `roots` in the cause graph, using Dijkstra's algorithm.
+///
+/// Messages, writes, votes and acks have a low cost. Facts that changed nothing or belong to other groups cost more.
 fn find_causes(recorder: &Recorder, roots: &[(FactId, CauseKind)], lines: usize) -> Vec<ChainLink> {
     let fact = |id: FactId| &recorder.facts[id as usize];
     let groups: BTreeSet<GroupNo> = roots.iter().filter_map(|(id, _)| fact(*id).group).collect();
@@ -107,21 +125,22 @@ fn find_causes(recorder: &Recorder, roots: &[(FactId, CauseKind)], lines: usize)
     found.into_values().collect()
 }
 
+/// Returns the text of the table's last column, which says why the fact is part of the chain.
 fn describe_link(link: &ChainLink) -> String {
     let effect = link.effect;
     match link.kind {
-        CauseKind::MessageSent => format!("sent what #{effect} received"),
-        CauseKind::WriteStarted => format!("began the write of #{effect}"),
-        CauseKind::TimerArmed => format!("set the timer of #{effect}"),
-        CauseKind::Request => format!("asked for #{effect}"),
-        CauseKind::Trigger => format!("led to #{effect}"),
-        CauseKind::RoleChange => format!("gave the office in #{effect}"),
-        CauseKind::Ack(n) => format!("n{n}'s word, counted in #{effect}"),
+        CauseKind::MessageSent => format!("sent the message of #{effect}"),
+        CauseKind::WriteStarted => format!("started the write of #{effect}"),
+        CauseKind::TimerArmed => format!("armed the timer of #{effect}"),
+        CauseKind::Request => format!("requested #{effect}"),
+        CauseKind::Trigger => format!("triggered #{effect}"),
+        CauseKind::RoleChange => format!("set the role used in #{effect}"),
+        CauseKind::Ack(n) => format!("n{n}'s ack, counted in #{effect}"),
         CauseKind::Vote(n) => format!("n{n}'s vote, counted in #{effect}"),
-        CauseKind::DiskChange => format!("what the disk held in #{effect}"),
-        CauseKind::LogChange => format!("the log that #{effect} found"),
-        CauseKind::HardStateChange => format!("the promise that #{effect} found"),
-        CauseKind::CommitIndexChange => format!("the commit index of #{effect}"),
+        CauseKind::DiskChange => format!("set the disk state used in #{effect}"),
+        CauseKind::LogChange => format!("set the log used in #{effect}"),
+        CauseKind::HardStateChange => format!("set the hard state used in #{effect}"),
+        CauseKind::CommitIndexChange => format!("set the commit index used in #{effect}"),
         CauseKind::Contradicts(description) => description.to_owned(),
         CauseKind::Failure => "HERE".to_owned(),
     }
@@ -137,12 +156,13 @@ fn truncate(text: &str, width: usize) -> String {
 }
 
 impl CausalChain {
-    /// The facts of the chain.
+    /// Iterates over the facts of the chain in chronological order.
     pub fn facts(&self) -> impl Iterator<Item = &Fact> + '_ {
         self.links.iter().map(|l| &self.facts[l.fact as usize])
     }
 
-    /// Episodes that were in force while the chain came about, and touch one of its nodes.
+    /// Returns the start time and description of each episode that overlaps the chain in time and affects one of its
+    /// nodes.
     fn relevant_episodes(&self) -> Vec<(u64, String)> {
         let nodes: BTreeSet<NodeNo> = self.facts().filter_map(|f| f.node).collect();
         let (Some(first), Some(last)) = (self.facts().map(|f| f.at).min(), self.facts().map(|f| f.at).max()) else {
@@ -156,15 +176,18 @@ impl CausalChain {
         relevant.map(|e| (e.at_ms * MS, format!("{}, for {} ms", format_fault(e.kind), e.duration_ms))).collect()
     }
 
-    /// A table: time, node, what happened, what it did, and why it is here.
+    /// Formats the chain as a table with the columns time, node, fact id, event, changes, and relation to later facts.
+    /// Relevant faults appear between the rows.
     #[must_use]
     pub fn to_table(&self) -> String {
         let mut out = String::new();
-        let mut line = |text: std::fmt::Arguments| writeln!(out, "{}", text.to_string().trim_end()).expect("a string");
+        let mut line = |text: std::fmt::Arguments| {
+            writeln!(out, "{}", text.to_string().trim_end()).expect("writing to a String cannot fail")
+        };
         if let Some(v) = &self.violation {
             line(format_args!("{} at {:.3} s: {}", v.invariant, v.at as f64 / 1e9, v.message));
         }
-        line(format_args!("{:>10}  {:<5} {:>7} {:<52} {:<44} why it is here", "ms", "where", "", "what", "did"));
+        line(format_args!("{:>10}  {:<5} {:>7} {:<52} {:<44} relation", "ms", "node", "", "event", "changes"));
         let mut episodes = self.relevant_episodes().into_iter().peekable();
         let fault_line = |at: u64, description: &str| {
             format!("{:>10.3}  {:<5} {:>7} {description}", at as f64 / MS as f64, "", "fault")
@@ -178,7 +201,7 @@ impl CausalChain {
                 (Some(n), Some(SLOT)) => format!("n{n} s"),
                 (Some(n), Some(g)) => format!("n{n} g{g}"),
                 (Some(n), None) => format!("n{n}"),
-                _ => "world".to_owned(),
+                _ => "all".to_owned(),
             };
             let (description, changes, reason) =
                 (truncate(&f.description, 52), truncate(&f.changes, 44), describe_link(link));

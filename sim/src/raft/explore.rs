@@ -1,4 +1,7 @@
-//! Other futures of one state: the cluster is cloned at an event, and each copy goes on with other draws and other faults.
+//! Explores alternative continuations of a run.
+//!
+//! The cluster is cloned after a given number of events. Each clone (a branch) continues with different random choices
+//! and additional faults.
 
 use super::MS;
 use super::cluster::{Cluster, RunOptions};
@@ -6,28 +9,33 @@ use super::plan::Plan;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use wukong_check::history::Violation;
 
-/// A future that failed.
+/// A branch that violated an invariant.
 #[derive(Clone, Debug)]
 pub struct BranchFailure {
-    /// Reproduces it from the start.
+    /// A plan that reproduces the violation from the start of the run.
     pub plan: Plan,
+    /// The first violation in the branch.
     pub violation: Violation,
 }
 
-/// What came of the futures.
+/// The combined result of all branches.
 #[derive(Clone, Debug, Default)]
 pub struct ExploreResult {
+    /// Number of branches that were run.
     pub branches: u64,
-    /// Inputs handled in all futures together, without those before the branch.
+    /// Total number of inputs handled in all branches, not counting those before the branch point.
     pub inputs: u64,
+    /// The branches that failed.
     pub failures: Vec<BranchFailure>,
 }
 
-/// Runs `plan` up to `event`, and from there `branches` futures of at most `steps` inputs each (0: to their end, with the part
-/// without faults). All oracles judge.
+/// Runs `plan` for `event` inputs, and then runs `branches` branches from that state.
+///
+/// Each branch handles at most `steps` inputs. If `steps` is 0, it runs to the end, including the recovery phase. The
+/// oracles check every branch.
 ///
 /// # Errors
-/// The run fails, or ends, before that event.
+/// Returns an error if the run fails or ends before the branch point.
 pub fn explore(
     plan: &Plan,
     options: RunOptions,
@@ -38,10 +46,10 @@ pub fn explore(
     let mut base = Cluster::new(plan.clone(), options);
     let ended = base.run_until(plan.duration_ms * MS, event);
     if let Some(v) = base.violations.first() {
-        return Err(format!("fails before event {event}: {}: {}", v.invariant, v.message));
+        return Err(format!("the run fails before event {event}: {}: {}", v.invariant, v.message));
     }
     if ended {
-        return Err(format!("ends at event {}, before {event}", base.inputs));
+        return Err(format!("the run ends at event {}, before the branch point {event}", base.inputs));
     }
     let (event, now) = (base.inputs, base.now / MS);
     let mut result = ExploreResult { branches, ..ExploreResult::default() };
@@ -59,7 +67,7 @@ pub fn explore(
             (cluster.inputs - event, cluster.violations.first().cloned())
         });
         let (inputs, violation) = catch_unwind(run).unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "a panic".to_owned());
+            let text = panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "panic without a message".to_owned());
             (0, Some(Violation { at: 0, invariant: "panic", message: text }))
         });
         result.inputs += inputs;

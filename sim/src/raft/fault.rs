@@ -1,4 +1,6 @@
-//! Faults: how episodes begin and end, and how processes die and start again.
+//! Fault injection: starts and ends the episodes of a plan, and crashes and restarts nodes.
+//!
+//! This module also contains the simulated operator, which changes the membership of the groups.
 
 use super::cluster::{Cluster, Event};
 use super::disk::DurableState;
@@ -15,6 +17,8 @@ use wukong_core::slot::control::DesiredState;
 use wukong_core::time::Instant;
 
 impl Cluster {
+    /// Starts node `n` from its durable state with a new incarnation. Does nothing if the node is alive or a fault
+    /// keeps it down.
     pub fn start(&mut self, n: NodeNo) {
         if self.nodes[n].alive || self.nodes[n].down_faults > 0 {
             return;
@@ -42,7 +46,7 @@ impl Cluster {
             self.nodes[n].durable[g] = Some(durable);
             self.nodes[n].deadlines[g] = live.raft.deadline();
             self.nodes[n].groups[g] = Some(live);
-            self.record_replica_start(n, g, "starts again");
+            self.record_replica_start(n, g, "boots");
         }
         let hw = self.nodes[n].groups[SLOT].as_ref().map_or(0, |l| l.raft.hw());
         self.on_committed(n, SLOT, hw);
@@ -59,7 +63,7 @@ impl Cluster {
         self.notify_peer_up(n);
     }
 
-    /// The process ends. Of the writes in flight a prefix survives.
+    /// Crashes node `n`. A random prefix of its pending writes becomes durable, and the rest is lost.
     pub fn crash(&mut self, n: NodeNo) {
         if !self.nodes[n].alive {
             return;
@@ -90,7 +94,7 @@ impl Cluster {
         node.deadlines.fill(Instant::NEVER);
         node.controllers.clear();
         node.controllers_active = false;
-        // What it sent and what was on its way to it is gone with its connections.
+        // Reset each link of the node with a probability of 50%, which drops the messages in flight on it.
         for other in 0..self.plan.nodes {
             for link in [self.link_index(n, other), self.link_index(other, n)] {
                 self.links[link].connection += u32::from(self.net_rng.chance(500));
@@ -98,7 +102,8 @@ impl Cluster {
         }
     }
 
-    /// A sync failed: nothing of the batch is known to be there, and the process has to end.
+    /// Fails all pending writes of node `n`. If a replica fails as a result, the node crashes and restarts after 300
+    /// ms.
     pub fn on_sync_failed(&mut self, n: NodeNo) {
         self.coverage.hit("sync failed");
         let batch: Vec<_> = self.nodes[n].disk.queue.drain(..).collect();
@@ -115,7 +120,7 @@ impl Cluster {
         }
     }
 
-    /// A pause is over, or a node that fell by itself starts again.
+    /// Resumes node `n` after a pause, or restarts it after a failed sync.
     pub fn resume(&mut self, n: NodeNo) {
         if self.nodes[n].alive {
             self.arm_timer(n);
@@ -124,7 +129,7 @@ impl Cluster {
         }
     }
 
-    /// Who was slow, silent or cut off is heard again.
+    /// Announces that `nodes` (all nodes if `None`) are reachable again after a network fault or a pause.
     fn notify_peers_up(&mut self, nodes: Option<Vec<NodeNo>>) {
         for n in nodes.unwrap_or_else(|| (0..self.plan.nodes).collect()) {
             if self.nodes[n].alive {
@@ -133,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Others learn that `n` can be reached.
+    /// Sends `PeerUp` for node `n` to the replicas on all nodes that are not partitioned from it.
     fn notify_peer_up(&mut self, n: NodeNo) {
         let peer = self.nodes[n].me();
         for other in (0..self.plan.nodes).filter(|o| *o != n) {
@@ -158,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// Others learn that their link to `n` has ended.
+    /// Sends `PeerDown` for node `n` to the replicas on all other nodes.
     fn notify_peer_down(&mut self, n: NodeNo) {
         let peer = self.nodes[n].me();
         for other in (0..self.plan.nodes).filter(|o| *o != n) {
@@ -172,7 +177,7 @@ impl Cluster {
         }
     }
 
-    /// M35: only what lacks something is woken.
+    /// Checks that a quiesced group was not woken for a peer that is already up to date (I30, mutant M35).
     fn check_wakeup(&mut self, n: NodeNo, g: GroupNo, peer: Replica, peer_quiesced: bool) {
         self.coverage.hit("woken from quiescence");
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
@@ -182,18 +187,20 @@ impl Cluster {
         });
         let leader_knows_end = live.raft.peer_durable(peer) == Some(end);
         if up_to_date && leader_knows_end && peer_quiesced && self.options.oracles {
-            self.report_violation("I30", format!("n{n} wakes g{g} for {peer:?}, which has everything"));
+            self.report_violation("I30", format!("n{n} wakes quiesced g{g} for {peer:?}, which is already up to date"));
         }
     }
 
+    /// Injects the fault of episode `e` and schedules its end. The episode is skipped in the recovery phase, or if it
+    /// could destroy the data of a quorum.
     pub fn start_episode(&mut self, e: usize) {
         let episode = self.episodes[e];
         if self.recovering || !self.is_allowed(episode.kind) {
             return;
         }
         self.episode_active[e] = true;
-        self.record_cluster_event(&format_args!("begins: {}", super::plan_text::format_fault(episode.kind)));
-        self.print_event(99, &format_args!("begins: {}", super::plan_text::format_fault(episode.kind)));
+        self.record_cluster_event(&format_args!("fault starts: {}", super::plan_text::format_fault(episode.kind)));
+        self.print_event(99, &format_args!("fault starts: {}", super::plan_text::format_fault(episode.kind)));
         let end = (episode.at_ms + episode.duration_ms).min(self.plan.duration_ms) * MS;
         self.heap.push(end.max(self.now), Event::EndEpisode(e as u32));
         match episode.kind {
@@ -207,7 +214,8 @@ impl Cluster {
             FaultKind::CrashAll => (0..self.plan.nodes).for_each(|n| self.take_down(n)),
             FaultKind::Pause(n) => {
                 self.coverage.hit("paused");
-                // A shorter pause within a longer one ends nothing: what waits was put off to the end of the longer one.
+                // A short pause must not end a longer one early, because events were already deferred to the end of the
+                // longer one.
                 let until = self.nodes[n].paused_until.max(end);
                 self.nodes[n].paused_until = until;
                 self.heap.push(end, Event::Resume { node: n as u16 });
@@ -239,7 +247,10 @@ impl Cluster {
         }
     }
 
-    /// A node handed over a channel. Where that is to fail, nobody hears of it until the slot has to elect.
+    /// Called when node `n` is ready to hand over channel `g`.
+    ///
+    /// During an `IsolatedHandover` episode, isolates the node for 2 s. Its report is then lost, and the slot leader
+    /// has to start an election.
     pub fn on_handover_ready(&mut self, n: NodeNo, g: GroupNo) {
         let should_isolate =
             |(e, active): (&Episode, &bool)| *active && matches!(e.kind, FaultKind::IsolatedHandover(c, _) if c == g);
@@ -250,13 +261,14 @@ impl Cluster {
         }
     }
 
+    /// Removes the fault of episode `e`. Does nothing if the episode is not active.
     pub fn end_episode(&mut self, e: usize) {
         if !std::mem::take(&mut self.episode_active[e]) {
             return;
         }
         let kind = self.episodes[e].kind;
-        self.record_cluster_event(&format_args!("ends: {}", super::plan_text::format_fault(kind)));
-        self.print_event(99, &format_args!("ends: {}", super::plan_text::format_fault(kind)));
+        self.record_cluster_event(&format_args!("fault ends: {}", super::plan_text::format_fault(kind)));
+        self.print_event(99, &format_args!("fault ends: {}", super::plan_text::format_fault(kind)));
         match kind {
             FaultKind::Crash(n) | FaultKind::Wipe(n) | FaultKind::Corrupt(n) => self.bring_up(n),
             FaultKind::CrashAll => (0..self.plan.nodes).for_each(|n| self.bring_up(n)),
@@ -277,7 +289,10 @@ impl Cluster {
         }
     }
 
-    /// The law: never is so much lost at once that a quorum of some group could lack what was acknowledged.
+    /// Returns `true` if the fault may be injected now.
+    ///
+    /// Raft tolerates data loss only on a minority of the voters. A wipe or corruption is allowed only if this still
+    /// holds for every group afterwards.
     fn is_allowed(&self, kind: FaultKind) -> bool {
         let (FaultKind::Wipe(n) | FaultKind::Corrupt(n)) = kind else { return true };
         let has_lost_data = |r: &Replica| {
@@ -293,7 +308,8 @@ impl Cluster {
             .iter()
             .flat_map(|x| x.slot.assignments.values())
             .all(|a| minority(&a.voters) && (a.voters_out.is_empty() || minority(&a.voters_out)));
-        // A node that is down may hold an older config; then it is left alone.
+        // A node that is down may hold an older config that the checks above do not see, so require all nodes to be
+        // alive.
         slot_ok && channels_ok && self.nodes.iter().all(|x| x.alive) && self.has_target_voters()
     }
 
@@ -336,7 +352,7 @@ impl Cluster {
         }
     }
 
-    /// The weather that the episodes in force make.
+    /// Recomputes the network conditions from the active episodes.
     fn update_net_conditions(&mut self) {
         let kinds = self.episodes.iter().zip(&self.episode_active).filter(|(_, a)| **a).map(|(e, _)| e.kind);
         let mut conditions = self.net_conditions;
@@ -360,7 +376,8 @@ impl Cluster {
         let me = self.nodes[n].me();
         for (g, d) in self.nodes[n].durable.iter().enumerate() {
             if let Some(d) = d {
-                // What damage took before counts too: it was acknowledged.
+                // Include the entries that were lost to earlier corruption, because the replica may have acknowledged
+                // them.
                 let end = d.items.log.end();
                 self.wiped_log_ends
                     .insert((me, g), (d.generation, d.end_before_corruption.map_or(end, |lost| lost.max(end))));
@@ -370,11 +387,12 @@ impl Cluster {
         node.wipes += 1;
         node.incarnation = 0;
         node.durable.iter_mut().for_each(|d| *d = None);
-        // It knows the cluster's first members from its configuration; it is none of them any more.
+        // The node knows the initial voters from its configuration. With its new store id, it is not one of them.
         let initial_voters: Vec<Replica> = (0..self.plan.voters).map(|v| super::replica(v, 0)).collect();
         self.nodes[n].durable[SLOT] = Some(DurableState::new(0, Arc::new(Config::with_voters(initial_voters))));
     }
 
+    /// Takes node `n` down and marks a random entry in one of its logs as corrupt.
     fn corrupt_entry(&mut self, n: NodeNo) {
         self.take_down(n);
         let random = self.choice_rng.u64();
@@ -440,6 +458,7 @@ impl Cluster {
         self.propose_command(n, g, command);
     }
 
+    /// Takes a snapshot and compacts the log of each replica, on about 70% of the running nodes.
     fn compact_logs(&mut self) {
         for n in 0..self.plan.nodes {
             if !self.nodes[n].alive || self.nodes[n].paused_until > self.now || self.choice_rng.chance(300) {
@@ -477,7 +496,8 @@ impl Cluster {
         }
     }
 
-    /// Whether all groups have the voters that they should have.
+    /// Returns `true` if there is a slot leader and every group has its target voters, with no config change in
+    /// progress.
     pub fn has_target_voters(&self) -> bool {
         let Some(n) = self.slot_leader() else { return false };
         let target_of =
@@ -499,9 +519,11 @@ impl Cluster {
             })
     }
 
-    /// The operator: brings members toward what is wanted, one legal step at a time, and makes channels that are missing.
+    /// Runs the simulated operator, which moves each group one valid step toward its target voters and creates missing
+    /// channels.
     pub fn run_operator(&mut self) {
-        // The operator does not know whether a leader is the right one, or has committed anything yet.
+        // Send the change to every node that believes it is the leader. A real operator cannot know whether a leader is
+        // stale or has committed anything in its epoch.
         for n in 0..self.plan.nodes {
             let is_leader = self.nodes[n].alive
                 && self.nodes[n].paused_until <= self.now
@@ -535,6 +557,7 @@ impl Cluster {
         self.drain_local_inputs();
     }
 
+    /// Proposes on node `n` the next config change that moves the slot toward its target voters.
     fn reconfigure_slot(&mut self, n: NodeNo) {
         let target_voters: Vec<Replica> = self.target_voters[SLOT].iter().map(|t| self.nodes[*t].me()).collect();
         if let Some(live) = self.nodes[n].groups[SLOT].as_ref() {

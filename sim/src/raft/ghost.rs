@@ -1,4 +1,7 @@
-//! What really happened, kept beside the world: who led, what was created, committed and acknowledged.
+//! Ghost state: a global record of which replicas were leaders, and of which entries were created, committed and
+//! acknowledged.
+//!
+//! The replicas cannot see this state. The oracles use it as ground truth.
 
 use super::incarnations::IncarnationTracker;
 use super::visibility::VisibleEntries;
@@ -8,88 +11,107 @@ use wukong_core::ids::Incarnation;
 use wukong_core::raft::config::{Config, Replica};
 use wukong_core::store::rows::Assignment;
 
-/// A group of one generation.
+/// Identifies one generation of a group: the group number and the generation.
 pub type GroupId = (usize, u64);
 
-/// One committed entry.
+/// An entry that a replica has reported as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommittedEntry {
+    /// The epoch in which the entry was created.
     pub epoch: u64,
+    /// A number that identifies the content of the entry.
     pub content: u64,
-    /// Epoch of the leader that first covered it.
+    /// The epoch of the leader whose commit index first covered the entry.
     pub commit_epoch: u64,
 }
 
+/// The ghost state of one generation of a group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupGhost {
-    /// Who led each epoch.
+    /// The leader of each epoch.
     pub leaders: BTreeMap<u64, (Replica, Incarnation)>,
-    /// Epoch and content of the entry that was first created at each index, and of all others.
+    /// The epoch and content of the first entry created at each index.
     first_entries: Vec<Option<(u64, u64)>>,
+    /// The content of all other entries, by epoch and index.
     later_entries: BTreeMap<(u64, u64), u64>,
-    /// What readers saw.
+    /// The entries that have been visible to readers.
     pub visible: VisibleEntries,
+    /// The index of each epoch's marker, by epoch.
     pub markers: BTreeMap<u64, u64>,
-    /// Newest config that was committed.
+    /// The latest committed config, or `None` if no config entry has been committed.
     pub config: Option<Arc<Config>>,
-    /// Entries 1, 2, … as first covered by any commit index.
+    /// The committed log. Element 0 is the entry at index 1.
     pub committed: Vec<CommittedEntry>,
-    /// Votes that were told.
+    /// The candidate that each replica voted for, by voter and epoch. Only votes that were sent are included.
     pub votes: BTreeMap<(Replica, u64), Replica>,
-    /// Largest index that a client knows to be stored.
+    /// The highest index that was acknowledged to a client.
     pub acked_index: u64,
-    /// Acknowledged (index, epoch, operation).
+    /// The last index, epoch and operation id of each acknowledged proposal.
     pub acks: Vec<(u64, u64, u64)>,
-    /// Highest epoch in which something was committed.
+    /// The highest epoch in which an entry or epoch marker was committed.
     pub commit_epoch: u64,
-    /// Epochs whose mark is committed, as their leaders said.
+    /// The epochs whose leader reported that the epoch marker is committed.
     pub committed_epochs: BTreeSet<u64>,
-    /// Newest version of the members that was judged.
+    /// The latest config version of the assignment that the oracle has checked.
     pub checked_config_version: u64,
-    /// Epochs whose leader fenced itself for a handover.
+    /// The epochs whose leader fenced itself for a handover.
     pub handover_epochs: BTreeSet<u64>,
-    /// Newest epoch whose leader was assigned.
+    /// The latest epoch for which the slot assigned a leader.
     pub assigned_epoch: u64,
 }
 
-/// An operation of a client.
+/// A proposal or read that a client has started.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
+    /// The group that the operation was sent to.
     pub group: GroupId,
+    /// Index of the client, or `usize::MAX` in the exhaustive search, which has no clients.
     pub client: usize,
+    /// The node that the operation was sent to.
     pub node: usize,
+    /// The `boot_id` of that node when the operation started.
     pub boot_id: u32,
+    /// `true` for a read, `false` for a proposal.
     pub is_read: bool,
-    /// For reads: what was acknowledged before it began.
+    /// The highest acknowledged index when the operation started. A read must return at least this index.
     pub acked_at_start: u64,
-    /// For lease reads: the highest committed epoch is checked when it is served.
+    /// Whether this is a lease read. The oracle checks a lease read against the highest committed epoch when it is
+    /// served.
     pub is_lease_read: bool,
+    /// Whether the operation has neither completed nor timed out.
     pub pending: bool,
-    /// Keys of its entries: so many from this one on.
+    /// The key of the first proposed entry. The other entries have consecutive keys.
     pub first_key: u64,
+    /// Number of proposed entries. 0 for a read.
     pub entries: u64,
 }
 
-/// See the module.
+/// The ghost state of the whole cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Ghost {
+    /// The ghost state of each generation of each group.
     pub groups: BTreeMap<GroupId, GroupGhost>,
+    /// All client operations. The index is the operation id, which replicas receive as `ctx`.
     pub operations: Vec<Operation>,
-    /// State hashes of the slot by applied index.
+    /// The hash of the slot's state at each applied index.
     pub state_hashes: BTreeMap<u64, u64>,
-    /// The newest committed assignment of each channel.
+    /// The latest committed assignment of each channel.
     pub assignments: BTreeMap<usize, Arc<Assignment>>,
-    /// Newest entry of the slot that was applied anywhere.
+    /// The highest slot index that any node has applied.
     pub applied: u64,
+    /// Number of acknowledged proposals in all groups.
     pub acked_ops: u64,
+    /// Number of replica outputs that the oracles have checked.
     pub checks: u64,
-    /// The next key.
+    /// The key for the next proposed entry. Keys are unique within a run.
     pub next_key: u64,
+    /// The latest incarnation in which each node has sent a message.
     pub incarnations: IncarnationTracker,
 }
 
 impl GroupGhost {
-    /// What is known as the entry of this epoch at this index: `content`, if nothing was.
+    /// Records `content` for the entry at `epoch` and `index`, unless that entry is already known. Returns the content
+    /// that was recorded first.
     pub fn record_entry(&mut self, epoch: u64, index: u64, content: u64) -> u64 {
         let at = index as usize;
         if self.first_entries.len() <= at {
@@ -101,6 +123,7 @@ impl GroupGhost {
 }
 
 impl Ghost {
+    /// Returns the ghost state of a group, creating it if necessary.
     pub fn group(&mut self, id: GroupId) -> &mut GroupGhost {
         self.groups.entry(id).or_default()
     }

@@ -1,17 +1,19 @@
-//! Which process speaks for a node (I28): none of an older incarnation after one of a newer, none of a store that is gone.
+//! Checks invariant I28: a node sends no message from an older incarnation after one from a newer incarnation, and no
+//! message from a wiped store.
 
 use wukong_core::ids::Incarnation;
 use wukong_core::raft::config::Replica;
 
-/// The newest store and incarnation that was heard of each node.
+/// The store and incarnation of the latest message that each node has sent.
 #[derive(Clone, Debug, Default)]
 pub struct IncarnationTracker(Vec<(Option<Replica>, Incarnation)>);
 
 impl IncarnationTracker {
-    /// A message of `from` leaves node `n`, whose store is `store` now.
+    /// Checks and records a message that node `n` sends as `from` in `incarnation`. `store` is the node's current
+    /// identity.
     ///
     /// # Errors
-    /// What that contradicts.
+    /// Returns an error if `from` is not `store`, or if that store has already sent a message in a newer incarnation.
     pub fn check_sender(
         &mut self,
         n: usize,
@@ -20,7 +22,7 @@ impl IncarnationTracker {
         incarnation: Incarnation,
     ) -> Result<(), String> {
         if from != store {
-            return Err(format!("n{n} speaks as {from:?} and is {store:?}"));
+            return Err(format!("n{n} sends a message as {from:?}, but its current store is {store:?}"));
         }
         if self.0.len() <= n {
             self.0.resize(n + 1, (None, Incarnation(0)));
@@ -30,7 +32,7 @@ impl IncarnationTracker {
             (*known, *newest) = (Some(store), incarnation);
         }
         if incarnation < *newest {
-            return Err(format!("n{n} speaks in incarnation {} after {}", incarnation.0, newest.0));
+            return Err(format!("n{n} sends a message in incarnation {} after {}", incarnation.0, newest.0));
         }
         *newest = incarnation;
         Ok(())
@@ -49,7 +51,11 @@ mod tests {
         for incarnation in [1, 1, 2, 5] {
             assert_eq!(tracker.check_sender(2, old, old, Incarnation(incarnation)), Ok(()));
         }
-        assert_eq!(tracker.check_sender(2, new, new, Incarnation(1)), Ok(()), "another store counts from the start");
+        assert_eq!(
+            tracker.check_sender(2, new, new, Incarnation(1)),
+            Ok(()),
+            "a new store restarts the incarnation count"
+        );
     }
 
     #[test]
@@ -64,7 +70,10 @@ mod tests {
     fn message_from_wiped_store_is_rejected() {
         let mut tracker = IncarnationTracker::default();
         assert!(
-            tracker.check_sender(0, replica(0, 1), replica(0, 0), Incarnation(9)).unwrap_err().contains("speaks as")
+            tracker
+                .check_sender(0, replica(0, 1), replica(0, 0), Incarnation(9))
+                .unwrap_err()
+                .contains("current store")
         );
     }
 }

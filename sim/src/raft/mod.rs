@@ -1,5 +1,8 @@
-//! Clusters of replication groups: one elected group (the slot), whose state machine assigns leaders to channel groups, on
-//! machines with failing networks, disks, clocks and processes. docs/internals/consensus.md says what is proven here.
+//! A deterministic simulator for the Raft layer.
+//!
+//! The simulated cluster has one elected group (the slot), whose state machine assigns the leaders of the channel
+//! groups. The simulator injects network, disk, clock and process faults, and oracles check the Raft invariants. See
+//! docs/internals/consensus.md for the properties that are tested.
 
 pub mod cluster;
 pub mod coverage;
@@ -26,22 +29,24 @@ pub mod workload;
 use wukong_core::ids::{NodeId, StoreId};
 use wukong_core::raft::config::Replica;
 
-/// A node of the cluster, counted from 0.
+/// The zero-based index of a node.
 pub type NodeNo = usize;
-/// A group: 0 is the slot, the others are channels.
+/// The index of a group. 0 is the slot, and all others are channels.
 pub type GroupNo = usize;
-/// The elected group.
+/// The index of the slot group, the only group that elects its own leader.
 pub const SLOT: GroupNo = 0;
 
+/// One millisecond in simulated time units (nanoseconds).
 pub const MS: u64 = 1_000_000;
 
-/// The replica that a store of a node is. `wipes` = how often that node lost its disk.
+/// Returns the replica identity of `node` after its disk has been wiped `wipes` times. Each wipe gives the node a new
+/// store id.
 #[must_use]
 pub fn replica(node: NodeNo, wipes: u32) -> Replica {
     Replica { node: NodeId(node as u16 + 1), store: StoreId(((node as u128 + 1) << 32) | u128::from(wipes)) }
 }
 
-/// The node of a replica.
+/// Returns the index of the node that a replica belongs to.
 #[must_use]
 pub fn node_of(r: Replica) -> NodeNo {
     usize::from(r.node.0) - 1

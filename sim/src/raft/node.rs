@@ -1,4 +1,4 @@
-//! A node of the cluster: its process, clock, disk, and replicas.
+//! The state of a simulated node: its process, clock, disk and replicas.
 
 use super::disk::{Disk, DurableState, ItemLog};
 use super::slot::SlotState;
@@ -10,61 +10,76 @@ use wukong_core::raft::group::RaftGroup;
 use wukong_core::slot::control::Controller;
 use wukong_core::time::Instant;
 
-/// A replica in a running process.
+/// The in-memory state of a replica, with the data that the oracles track for it. It is lost in a crash.
 #[derive(Clone, Debug)]
 pub struct LiveReplica {
+    /// The generation of the group. It increases when a channel is deleted and created again.
     pub generation: u64,
+    /// The Raft state machine under test.
     pub raft: RaftGroup,
-    /// Its log as it stands in memory, with all content.
+    /// The log with the content of its entries, including writes that are not durable yet.
     pub items: ItemLog,
+    /// The latest commit index that the oracle has checked.
     pub hw: u64,
-    /// For I15: what the commit index may be without validation.
+    /// The commit index before the current step. A follower may keep this value without validating its log (I15).
     pub hw_before_step: u64,
-    /// It led this epoch when the step began.
+    /// The epoch that the replica led before the current step, or `None` if it was not the leader.
     pub leader_epoch_before_step: Option<wukong_core::ids::Epoch>,
-    /// The members in force when the step began.
+    /// The config before the current step. It is only tracked for the slot.
     pub config_before_step: std::sync::Arc<wukong_core::raft::config::Config>,
-    /// It leads and is not heard, as far as was looked.
+    /// The time at which a periodic check first found this leader without an active quorum. `None` if it has a quorum
+    /// or is not the leader.
     pub quorum_lost_since: Option<u64>,
-    /// What readers here were shown, as far as it was judged.
+    /// The index up to which the entries that readers see on this replica have been checked.
     pub checked_read_index: u64,
-    /// Epoch in which it last cut its log.
+    /// The epoch in which the replica last truncated its log, if it did.
     pub last_truncate_epoch: Option<wukong_core::ids::Epoch>,
 }
 
-/// See the module.
+/// A simulated node. Its disk and durable state survive a crash.
 #[derive(Clone, Debug)]
 pub struct Node {
+    /// The zero-based index of the node in the cluster.
     pub index: usize,
-    /// How often it lost its disk: part of its store's identity.
+    /// Number of times that the disk was wiped. It is part of the store id.
     pub wipes: u32,
+    /// Number of process starts on the current store. A wipe resets it to 0.
     pub incarnation: u64,
-    /// Rises whenever the process ends: events of an older life are void.
+    /// Number of crashes. Events that carry an older value belong to a previous process and are ignored.
     pub boot_id: u32,
+    /// Whether the process is running. A paused process counts as running.
     pub alive: bool,
-    /// Faults that keep it down.
+    /// Number of active faults that keep the node from restarting.
     pub down_faults: u32,
+    /// The global time until which the process is paused, in nanoseconds.
     pub paused_until: u64,
-    /// Speed of its clock, parts per million off.
+    /// The rate error of the local clock, in parts per million. A positive value means that the clock runs fast.
     pub drift_ppm: i64,
+    /// The pending writes and active disk faults.
     pub disk: Disk,
+    /// The on-disk state of each group. `None` if the node has no replica of the group.
     pub durable: Vec<Option<DurableState>>,
+    /// The running replica of each group. `None` if the node is down or has no replica of the group.
     pub groups: Vec<Option<LiveReplica>>,
-    /// When each replica wants to be called, on this node's clock.
+    /// The next timer deadline of each replica, on the local clock.
     pub deadlines: Vec<Instant>,
-    /// The timer that is set, in the world's time and on this node's clock.
+    /// The global time at which the armed timer fires, or `u64::MAX` if no timer is armed.
     pub timer_at: u64,
+    /// The deadline of the armed timer on the local clock, or `Instant::NEVER` if no timer is armed.
     pub timer_local_at: Instant,
-    /// The slot's tables, as applied by this process.
+    /// The slot's state machine, as far as this process has applied it.
     pub slot: SlotState,
-    /// Only at the leader of the slot.
+    /// The controller of each channel. Empty unless this node is the slot leader.
     pub controllers: BTreeMap<GroupNo, Controller>,
+    /// Whether this node is the slot leader and has started its controllers.
     pub controllers_active: bool,
-    /// When the leader of the slot last heard of each node, and in which life.
+    /// The global time and incarnation of the last ping from each node. The slot leader uses it to detect failed
+    /// channel leaders.
     pub last_pings: Vec<(u64, u64)>,
 }
 
 impl Node {
+    /// Creates a stopped node with an empty disk, for a cluster with `nodes` nodes and `groups` groups.
     #[must_use]
     pub fn new(index: usize, nodes: usize, groups: usize, drift_ppm: i64) -> Self {
         Self {
@@ -89,24 +104,26 @@ impl Node {
         }
     }
 
+    /// Returns the replica identity of this node: its node id and current store id.
     #[must_use]
     pub fn me(&self) -> Replica {
         replica(self.index, self.wipes)
     }
 
+    /// Returns the incarnation of the current process.
     #[must_use]
     pub const fn incarnation(&self) -> Incarnation {
         Incarnation(self.incarnation)
     }
 
-    /// What its clock shows at a moment of the world.
+    /// Converts a global time to this node's local clock.
     #[must_use]
     pub const fn local_time(&self, now: u64) -> Instant {
-        // 64 bits are enough for hours.
+        // The product fits in 64 bits for hours of simulated time.
         Instant((now as i64 + now as i64 * self.drift_ppm / 1_000_000) as u64)
     }
 
-    /// When its clock will show `at`.
+    /// Returns the global time at which this node's local clock reaches `at`, rounded up.
     #[must_use]
     pub const fn global_time(&self, at: Instant) -> u64 {
         if at.0 == u64::MAX {
@@ -115,7 +132,7 @@ impl Node {
         (at.0 as i64 * 1_000_000 / (1_000_000 + self.drift_ppm)) as u64 + 1
     }
 
-    /// When it next wants to be called, on its own clock.
+    /// Returns the earliest deadline of all replicas and controllers, on the local clock.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let groups = self.deadlines.iter().copied();
@@ -123,6 +140,7 @@ impl Node {
         groups.chain(controllers).min().unwrap_or(Instant::NEVER)
     }
 
+    /// Returns `true` if this node leads the slot and has committed the marker of its epoch.
     #[must_use]
     pub fn is_slot_leader(&self) -> bool {
         self.groups[SLOT].as_ref().is_some_and(|g| g.raft.is_leader() && g.raft.is_epoch_committed())

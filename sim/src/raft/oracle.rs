@@ -1,4 +1,6 @@
-//! The oracles: invariants I1 to I30 of cluster-and-raft 4.29, against the real disks and logs, not against messages.
+//! The oracles of the Raft simulator, which check invariants I1 to I30 of cluster-and-raft 4.29.
+//!
+//! The checks inspect the simulated disks and logs directly instead of trusting the content of messages.
 
 use super::cluster::Cluster;
 use super::ghost::{CommittedEntry, GroupId};
@@ -13,7 +15,7 @@ use wukong_core::raft::message::{Body, Entry, Envelope, Item, Message, RefuseKin
 use wukong_core::store::rows::Assignment;
 use wukong_core::tables::assignment::AssignCommand;
 
-/// A number for the content of an entry.
+/// Returns a number that identifies the content of an entry.
 fn content_id(e: &Entry) -> u64 {
     match &e.body {
         Body::Data(b) => u64::from_be_bytes(b.as_ref().try_into().unwrap_or([255; 8])),
@@ -21,7 +23,7 @@ fn content_id(e: &Entry) -> u64 {
     }
 }
 
-/// Whether the content of an entry is the key that a client gave it.
+/// Returns `true` if a client proposed the entry. The content of such an entry is its unique key.
 fn is_keyed(e: &Entry) -> bool {
     matches!(&e.body, Body::Data(b) if b.first().is_some_and(|tag| tag >> 6 == 0))
 }
@@ -31,6 +33,7 @@ impl Cluster {
         (g, self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation))
     }
 
+    /// Checks one output of a replica before the driver executes it, and updates the coverage counters.
     pub fn check_output(&mut self, n: NodeNo, g: GroupNo, output: &Output) {
         self.ghost.checks += 1;
         let id = self.group_id(n, g);
@@ -48,7 +51,7 @@ impl Cluster {
             },
             Output::Report(r) => self.track_report(id, r),
             Output::Alarm(Alarm::AckedEntriesLost) => {
-                // Legal only where a disk was damaged.
+                // This alarm is expected after disk corruption, so it is not reported as a violation.
             }
             Output::Alarm(alarm) => self.report_violation("alarm", format!("n{n} g{g}: {alarm:?}")),
             _ => {}
@@ -70,7 +73,8 @@ impl Cluster {
         }
     }
 
-    /// I1, I8, I17: one leader for each epoch, and it has everything that was committed before.
+    /// Checks that each epoch has at most one leader, and that a new leader has all entries committed in earlier epochs
+    /// (I1, I8, I17).
     fn check_leader(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch) {
         let id = self.group_id(n, g);
         let leader = (self.nodes[n].me(), self.nodes[n].incarnation());
@@ -79,7 +83,7 @@ impl Cluster {
         self.coverage.hit("elected");
         match ghost.leaders.get(&epoch.0) {
             Some(other) if *other != leader => {
-                let message = format!("g{g} epoch {epoch}: {other:?} leads it, and now {leader:?}");
+                let message = format!("g{g} has two leaders in epoch {epoch}: {other:?} and {leader:?}");
                 return self.report_violation_with_facts("I1", message, &[FactKind::LeaderElected(id, epoch.0)]);
             }
             Some(_) => return,
@@ -95,14 +99,15 @@ impl Cluster {
         });
         if let Some((i, c)) = missing {
             let message = format!(
-                "n{n} leads g{g} epoch {epoch} without entry {i} of epoch {} committed by {}",
+                "n{n} leads g{g} in epoch {epoch} without entry {i} of epoch {}, which was committed in epoch {}",
                 c.epoch, c.commit_epoch
             );
             self.report_violation_with_facts("I8", message, &[FactKind::EntryCommitted(id, i)]);
         }
     }
 
-    /// I2, I3, I12, I16: what a message claims is on the sender's disk when it leaves.
+    /// Checks that the epoch, vote and log position in a message are durable on the sender when it is sent (I2, I3,
+    /// I12, I16).
     fn check_send(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
         let id = self.group_id(n, g);
         let me = self.nodes[n].me();
@@ -111,15 +116,21 @@ impl Cluster {
         }
         let Some(disk) = self.nodes[n].durable[g].as_ref() else { return };
         if m.epoch > disk.epoch.max(disk.items.log.end().epoch) {
-            let message =
-                format!("n{n} g{g} sends {} of epoch {} and promised {}", m.message.name(), m.epoch, disk.epoch);
+            let message = format!(
+                "n{n} g{g} sends {} in epoch {}, but its durable epoch is {}",
+                m.message.name(),
+                m.epoch,
+                disk.epoch
+            );
             return self.report_violation("I3", message);
         }
         match &m.message {
             Message::VoteResp { granted: true } => {
                 if disk.epoch == m.epoch && disk.voted_for != Some(m.to) || disk.epoch < m.epoch {
-                    let message =
-                        format!("n{n} g{g} grants {:?} epoch {}, its disk says {:?}", m.to, m.epoch, disk.voted_for);
+                    let message = format!(
+                        "n{n} g{g} votes for {:?} in epoch {}, but its durable vote is {:?}",
+                        m.to, m.epoch, disk.voted_for
+                    );
                     self.report_violation("I2", message);
                 }
                 let votes = &mut self.ghost.group(id).votes;
@@ -128,19 +139,22 @@ impl Cluster {
                 {
                     self.report_violation(
                         "I2",
-                        format!("n{n} g{g} votes in epoch {} for {other:?} and {:?}", m.epoch, m.to),
+                        format!("n{n} g{g} votes twice in epoch {}: for {other:?} and {:?}", m.epoch, m.to),
                     );
                 }
             }
             Message::VoteReq { .. } if disk.epoch == m.epoch && disk.voted_for != Some(me) => {
-                self.report_violation("I2", format!("n{n} g{g} asks for votes before its own is durable"));
+                self.report_violation("I2", format!("n{n} g{g} requests votes before its own vote is durable"));
             }
             Message::Fetch(f) => self.check_durable_claim(n, g, f.durable, "Fetch"),
             Message::FenceResp { durable, .. } => {
                 if disk.epoch < m.epoch {
                     self.report_violation(
                         "I18",
-                        format!("n{n} g{g} answers a fence of {} with a promise of {}", m.epoch, disk.epoch),
+                        format!(
+                            "n{n} g{g} responds to a fence for epoch {}, but its durable epoch is {}",
+                            m.epoch, disk.epoch
+                        ),
                     );
                 }
                 self.check_durable_claim(n, g, *durable, "FenceResp");
@@ -166,19 +180,22 @@ impl Cluster {
         }
     }
 
-    /// 4.16: who asks for what removed it is given it, not sent away.
+    /// Checks that a fetch from a removed replica is not rejected before the replica has received the config entry that
+    /// removed it (cluster-and-raft 4.16).
     fn check_removed(&mut self, n: NodeNo, g: GroupNo, to: Replica) {
         let Some(removal_index) = self.nodes[n].groups[g].as_ref().map(|l| l.raft.config_index()) else { return };
         let misses_removal =
             |l: &super::node::LiveReplica| l.raft.hw() < removal_index && l.raft.membership().is_member(to);
         let is_unaware = self.locate(to).and_then(|p| self.nodes[p].groups[g].as_ref()).is_some_and(misses_removal);
         if is_unaware {
-            let message = format!("n{n} g{g} sends {to:?} away, which does not have its removal at {removal_index}");
+            let message = format!(
+                "n{n} g{g} rejects {to:?} as removed before it has received its removal at index {removal_index}"
+            );
             self.report_violation("removed", message);
         }
     }
 
-    /// I25: a reader at node `n` sees everything up to `index` that is applied there.
+    /// Checks the committed entries up to `index` that a reader on node `n` sees against those seen earlier (I25).
     pub fn check_visible(&mut self, n: NodeNo, g: GroupNo, index: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
@@ -195,7 +212,7 @@ impl Cluster {
         }
     }
 
-    /// I12: a claimed position is on the disk, and in the log.
+    /// Checks that the durable position that a replica reports is both on its disk and in its in-memory log (I12).
     fn check_durable_claim(&mut self, n: NodeNo, g: GroupNo, claim: Position, message_name: &str) {
         let (Some(disk), Some(live)) = (self.nodes[n].durable[g].as_ref(), self.nodes[n].groups[g].as_ref()) else {
             return;
@@ -203,11 +220,15 @@ impl Cluster {
         let contains_claim = |log: &Log| log.is_below_base(claim) || log.contains(claim) || claim == log.base;
         if !contains_claim(&disk.items.log) || !contains_claim(&live.items.log) {
             let (d, l) = (disk.items.log.end(), live.items.log.end());
-            self.report_violation("I12", format!("n{n} g{g} {message_name} claims {claim:?}; disk {d:?}, log {l:?}"));
+            self.report_violation(
+                "I12",
+                format!("n{n} g{g} {message_name} reports {claim:?} as durable; disk ends at {d:?}, log at {l:?}"),
+            );
         }
     }
 
-    /// I4: an (epoch, index) names one entry, an epoch one mark.
+    /// Checks that all entries with the same epoch and index have the same content, and that each epoch has one marker
+    /// position (I4).
     fn check_items(&mut self, id: GroupId, items: &[Item], action: &str) {
         let mut violation = None;
         let ghost = self.ghost.groups.entry(id).or_default();
@@ -216,7 +237,7 @@ impl Cluster {
                 Item::EpochMarker { epoch, at } => {
                     if *ghost.markers.entry(epoch.0).or_insert(*at) != *at {
                         violation = Some(format!(
-                            "{action} a mark of epoch {epoch} at {at}, known at {}",
+                            "{action} the marker of epoch {epoch} at index {at}, but it was seen earlier at {}",
                             ghost.markers[&epoch.0]
                         ));
                     }
@@ -224,7 +245,10 @@ impl Cluster {
                 Item::Entry(e) => {
                     let c = content_id(e);
                     if ghost.record_entry(e.epoch.0, e.index, c) != c {
-                        violation = Some(format!("{action} another entry as epoch {} index {}", e.epoch, e.index));
+                        violation = Some(format!(
+                            "{action} conflicting content for the entry at epoch {} index {}",
+                            e.epoch, e.index
+                        ));
                     }
                 }
             }
@@ -234,7 +258,7 @@ impl Cluster {
         }
     }
 
-    /// I4, I6, I7, I10, I20: what is written fits the log.
+    /// Checks that the operations of a write are valid for the current log (I4, I6, I7, I10, I20).
     fn check_persist(&mut self, n: NodeNo, g: GroupNo, ops: &[Op]) {
         let id = self.group_id(n, g);
         for op in ops {
@@ -251,19 +275,24 @@ impl Cluster {
                         self.coverage.hit("diverged twice");
                     }
                     if keep.index < live.hw_before_step && live.raft.role() != Role::Corrupt {
-                        let message =
-                            format!("n{n} g{g} cuts to {keep:?} below its commit index {}", live.hw_before_step);
+                        let message = format!(
+                            "n{n} g{g} truncates its log to {keep:?}, below its commit index {}",
+                            live.hw_before_step
+                        );
                         self.report_violation("I10", message);
                     }
                     if self.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_leader()) {
-                        self.report_violation("I7", format!("n{n} g{g} leads and cuts its log"));
+                        self.report_violation("I7", format!("n{n} g{g} truncates its log while it is the leader"));
                     }
                 }
                 Op::Compact { .. } => self.coverage.hit("log compacted"),
                 Op::ApplySnapshot { snapshot, .. } => {
                     let hw_before = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.hw_before_step);
                     if snapshot.base.index < hw_before {
-                        let message = format!("n{n} g{g} installs a snapshot at {:?} below {hw_before}", snapshot.base);
+                        let message = format!(
+                            "n{n} g{g} installs a snapshot at {:?}, below its commit index {hw_before}",
+                            snapshot.base
+                        );
                         self.report_violation("I27", message);
                     }
                 }
@@ -272,6 +301,8 @@ impl Cluster {
         }
     }
 
+    /// Checks that appended items continue the log without gaps, and that config changes are valid. All violations are
+    /// reported as I6.
     fn check_append(&mut self, n: NodeNo, g: GroupNo, items: &[Item]) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         let mut end = live.items.log.end();
@@ -280,14 +311,15 @@ impl Cluster {
             match item {
                 Item::EpochMarker { epoch, at } => {
                     if *epoch <= end.epoch || *at != end.index {
-                        violation = Some(format!("mark {epoch} at {at} after {end:?}"));
+                        violation =
+                            Some(format!("marker of epoch {epoch} at index {at} does not follow the log end {end:?}"));
                     }
                     end.epoch = *epoch;
                 }
                 Item::Entry(e) => {
                     end.index += 1;
                     if e.index != end.index || e.epoch != end.epoch {
-                        violation = Some(format!("entry {}.{} at {end:?}", e.epoch, e.index));
+                        violation = Some(format!("entry {}.{} is appended at position {end:?}", e.epoch, e.index));
                     }
                     if let Body::Config(c) = &e.body {
                         let is_leader = live.raft.is_leader() && e.epoch == live.raft.epoch();
@@ -295,7 +327,10 @@ impl Cluster {
                             && (!live.raft.is_epoch_committed()
                                 || live.raft.config_index() > live.raft.hw() && live.raft.config_index() != e.index)
                         {
-                            violation = Some(format!("config {} before the one before is committed", c.version));
+                            violation = Some(format!(
+                                "config {} is appended before the epoch marker or the previous config is committed",
+                                c.version
+                            ));
                         }
                         if is_leader && violation.is_none() {
                             violation = self.config_violation(n, g, e.index, c);
@@ -310,7 +345,9 @@ impl Cluster {
         }
     }
 
-    /// I19, and newcomers that lack too much: what is wrong with a config that a leader appends.
+    /// Checks the config `c` that a leader appends at `index`, and returns a description of the violation, if any.
+    ///
+    /// The quorums of the new and the previous config must overlap (I19), and each new voter must have caught up.
     fn config_violation(&self, n: NodeNo, g: GroupNo, index: u64, c: &Config) -> Option<String> {
         let live = self.nodes[n].groups[g].as_ref()?;
         let previous = Arc::clone(&live.config_before_step);
@@ -324,21 +361,22 @@ impl Cluster {
             (false, false) => changed <= 1,
         };
         if !legal {
-            return Some(format!("I19: {previous:?} is followed by {c:?}"));
+            return Some(format!("I19: invalid config change from {previous:?} to {c:?}"));
         }
         let lagging = c.voters.iter().filter(|r| !previous.is_voter(**r)).find(|r| {
             let disk = self.locate(**r).and_then(|p| self.nodes[p].durable[g].as_ref());
             disk.is_none_or(|d| d.items.log.end().index + super::driver::CATCH_UP_ENTRIES + 1 < index)
         });
-        lagging.map(|r| format!("{r:?} becomes a voter and lacks too much"))
+        lagging.map(|r| format!("{r:?} becomes a voter before it has caught up"))
     }
 
-    /// The members in force for a commit by node `n`.
+    /// Returns the config in effect on the replica of group `g` on node `n`.
     fn config_of(&self, n: NodeNo, g: GroupNo) -> Option<Arc<Config>> {
         self.nodes[n].groups[g].as_ref().map(|l| Arc::clone(l.raft.membership()))
     }
 
-    /// I9, I10, I11, I15: a commit index covers what is, and stays, committed.
+    /// Checks a new commit index: it must not decrease, and the entries that it covers must be safely committed and
+    /// never change (I9, I10, I11, I15).
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
@@ -354,18 +392,19 @@ impl Cluster {
         }
         let from = live.hw.max(live.items.log.base.index) + 1;
         live.hw = hw;
-        let live = self.nodes[n].groups[g].as_ref().expect("just seen");
+        let live = self.nodes[n].groups[g].as_ref().expect("the replica was checked above");
         let ghost = self.ghost.groups.entry(id).or_default();
         let mut violation = None;
         for index in from..=hw {
             let Some(e) = live.items.get(index) else {
-                violation = Some(("I9", format!("n{n} g{g} commits {index} and does not have it"), index));
+                violation = Some(("I9", format!("n{n} g{g} commits index {index}, which is not in its log"), index));
                 break;
             };
             let new = CommittedEntry { epoch: e.epoch.0, content: content_id(e), commit_epoch: epoch.0 };
             match ghost.committed.get(index as usize - 1) {
                 Some(old) if (old.epoch, old.content) != (new.epoch, new.content) => {
-                    let message = format!("n{n} g{g} entry {index}: {old:?} was committed, now {new:?}");
+                    let message =
+                        format!("n{n} g{g} commits {new:?} at index {index}, but {old:?} was already committed there");
                     violation = Some(("I9", message, index));
                     break;
                 }
@@ -381,15 +420,22 @@ impl Cluster {
                     }
                 }
                 None => {
-                    violation =
-                        Some(("I24", format!("n{n} g{g} commits {index} after {}", ghost.committed.len()), index));
+                    violation = Some((
+                        "I24",
+                        format!(
+                            "n{n} g{g} commits index {index}, but the committed log ends at {}",
+                            ghost.committed.len()
+                        ),
+                        index,
+                    ));
                     break;
                 }
             }
         }
         ghost.commit_epoch = ghost.commit_epoch.max(epoch.0);
         if is_leader && ghost.handover_epochs.contains(&epoch.0) && violation.is_none() {
-            violation = Some(("I18", format!("n{n} g{g} commits {hw} in epoch {epoch}, which it handed over"), hw));
+            violation =
+                Some(("I18", format!("n{n} g{g} commits {hw} in epoch {epoch} after handing over that epoch"), hw));
         }
         if let Some((invariant, message, index)) = violation {
             return self.report_violation_with_facts(invariant, message, &[FactKind::EntryCommitted(id, index)]);
@@ -402,13 +448,15 @@ impl Cluster {
             if hw > validated.max(restored) {
                 self.report_violation(
                     "I15",
-                    format!("n{n} g{g} believes {hw}, its log is known to match up to {validated}"),
+                    format!(
+                        "n{n} g{g} advances its commit index to {hw}, but its log is validated only up to {validated}"
+                    ),
                 );
             }
         }
     }
 
-    /// I11, I23: a quorum of the members in force has it on disk, in this epoch.
+    /// Checks that a quorum of the current config has durably stored the log up to `hw` in this epoch (I11, I23).
     fn check_quorum(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch, hw: u64) {
         let Some(config) = self.config_of(n, g) else { return };
         let generation = self.group_id(n, g).1;
@@ -418,11 +466,12 @@ impl Cluster {
                 d.generation == generation && end.epoch >= epoch && end.index >= hw && !d.needs_repair
                     || d.end_before_corruption.is_some_and(|lost| lost.epoch >= epoch && lost.index >= hw)
             }) || self.wiped_log_ends.get(&(r, g)).is_some_and(|(wiped_generation, end)| {
-                // It acknowledged, and then lost its disk.
+                // The replica may have acknowledged the entry before its disk was wiped.
                 *wiped_generation == generation && end.epoch >= epoch && end.index >= hw
             })
         };
-        // Where the channel was made anew, its former self went with what it had acknowledged.
+        // If the channel was recreated, replicas of the old generation were deleted with the entries that they had
+        // acknowledged.
         let recreated = self.nodes.iter().filter_map(|x| x.durable[g].as_ref()).any(|d| d.generation > generation);
         if !config.has_quorum(has_entry) && !recreated {
             let ends: Vec<_> = config
@@ -432,7 +481,9 @@ impl Cluster {
                 .collect();
             return self.report_violation(
                 "I11",
-                format!("n{n} g{g} commits {hw} in epoch {epoch}; on the voters' disks: {ends:?}"),
+                format!(
+                    "n{n} g{g} commits {hw} in epoch {epoch} without a quorum; durable log ends of the voters: {ends:?}"
+                ),
             );
         }
         let on_own_disk = self.nodes[n].durable[g].as_ref().is_some_and(|d| d.items.log.end().index >= hw);
@@ -444,14 +495,20 @@ impl Cluster {
         }
     }
 
-    /// I9 for the slot: equal applied index, equal state.
+    /// Checks that slot replicas with the same applied index have the same state (I9).
     pub fn check_state_hash(&mut self, n: NodeNo, applied: u64, hash: u64) {
         if *self.ghost.state_hashes.entry(applied).or_insert(hash) != hash {
-            self.report_violation("I9", format!("n{n}: another state at applied index {applied}"));
+            self.report_violation(
+                "I9",
+                format!("n{n}: slot state differs from another replica's at applied index {applied}"),
+            );
         }
     }
 
-    /// I17, I18: leaders are assigned in rising epochs, and elected ones only after a quorum promised.
+    /// Checks the assignment `a` of channel `g` after `command` was applied.
+    ///
+    /// Leaders must be assigned in increasing epochs (I17), and only after a quorum is fenced (I18). A joint config may
+    /// be left only after its epoch marker is committed (I20).
     pub fn check_assignment(&mut self, g: GroupNo, a: Option<&Assignment>, command: &AssignCommand) {
         let Some(a) = a.filter(|a| !a.deleted) else { return };
         let ghost = self.ghost.groups.entry((g, a.generation)).or_default();
@@ -461,8 +518,10 @@ impl Cluster {
             && !ghost.committed_epochs.contains(&epoch.0)
             && a.config_version > ghost.checked_config_version
         {
-            return self
-                .report_violation("I20", format!("g{g}: joint epoch {epoch} is left before its mark is committed"));
+            return self.report_violation(
+                "I20",
+                format!("g{g} leaves the joint config of epoch {epoch} before its marker is committed"),
+            );
         }
         ghost.checked_config_version = a.config_version;
         let AssignCommand::SetLeader { generation, epoch, leader, .. } = command else { return };
@@ -473,7 +532,8 @@ impl Cluster {
         }
         self.coverage.hit("channel leader assigned");
         if a.epoch.0 < ghost.assigned_epoch {
-            let message = format!("g{g}: epoch {} is assigned after {}", a.epoch, ghost.assigned_epoch);
+            let message =
+                format!("g{g}: a leader is assigned for epoch {} after epoch {}", a.epoch, ghost.assigned_epoch);
             return self.report_violation("I17", message);
         }
         ghost.assigned_epoch = a.epoch.0;
@@ -482,19 +542,22 @@ impl Cluster {
                 .and_then(|p| self.nodes[p].durable[g].as_ref())
                 .is_some_and(|d| d.generation > a.generation || d.generation == a.generation && d.epoch >= a.epoch)
         };
-        // A wiped replica took its promise with it; it will never vote again either.
+        // A wiped replica has lost its hard state, but it counts as fenced because it never votes again.
         let is_wiped = |r: Replica| self.locate(r).is_none();
         let config =
             Config { version: 0, voters: a.voters.clone(), voters_out: a.voters_out.clone(), learners: vec![] };
         if !config.has_quorum(|r| is_fenced(r) || is_wiped(r)) {
             self.report_violation(
                 "I18",
-                format!("g{g}: {:?} leads epoch {} without a quorum of promises", a.leader, a.epoch),
+                format!("g{g}: {:?} is assigned as leader of epoch {} before a quorum is fenced", a.leader, a.epoch),
             );
         }
     }
 
-    /// After each input: I30; and for I22, that a mark commits its epoch before any entry does.
+    /// Checks after each input that a quiesced leader has no deadline (I30).
+    ///
+    /// Also records when the slot's epoch marker is committed. The lease check (I22) needs this, because the marker
+    /// commits before any entry of its epoch.
     pub fn check_step(&mut self, n: NodeNo, g: GroupNo) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         if self.plan.lease && g == SLOT && live.raft.is_epoch_committed() {
@@ -505,22 +568,26 @@ impl Cluster {
             && live.raft.role() == Role::Leader
             && live.raft.deadline() != wukong_core::time::Instant::NEVER
         {
-            let message = format!("n{n} g{g} is settled and wants {:?}", live.raft.deadline());
+            let message = format!("n{n} g{g} is quiesced but has the deadline {:?}", live.raft.deadline());
             self.report_violation("I30", message);
         }
     }
 
-    /// A deadline that has passed is acted on: else the driver would spin.
+    /// Checks that a tick moved the replica's deadline into the future. Otherwise, a real driver would spin.
     pub fn check_deadline(&mut self, n: NodeNo, g: GroupNo, local_now: wukong_core::time::Instant) {
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         if live.raft.deadline() <= local_now {
-            let message =
-                format!("n{n} g{g} {:?} wants {:?} at {local_now:?}, again", live.raft.role(), live.raft.deadline());
+            let message = format!(
+                "n{n} g{g} ({:?}) still has the expired deadline {:?} after a tick at {local_now:?}",
+                live.raft.role(),
+                live.raft.deadline()
+            );
             self.report_violation("busy-loop", message);
         }
     }
 
-    /// Now and then: I5, I14, I29 over all replicas.
+    /// Runs the periodic checks over all replicas: log matching (I5), durability of acknowledged entries (I14),
+    /// resource limits (I29) and check-quorum.
     pub fn check_all(&mut self) {
         if !self.options.oracles {
             return;
@@ -539,13 +606,19 @@ impl Cluster {
                     && self.nodes[n].alive
                     && (l.raft.held_message_count() > 4_096 || l.raft.pending_requests() > 8_192)
                 {
-                    self.report_violation("I29", format!("n{n} g{g} holds {} messages", l.raft.held_message_count()));
+                    self.report_violation(
+                        "I29",
+                        format!(
+                            "n{n} g{g} exceeds its limit of held messages or pending requests ({} held messages)",
+                            l.raft.held_message_count()
+                        ),
+                    );
                 }
             }
         }
     }
 
-    /// What of [`Self::check_all`] does not depend on time, for one group.
+    /// Runs the time-independent checks of [`Self::check_all`] for one group.
     pub fn check_group(&mut self, g: GroupNo) {
         self.check_log_matching(g);
         let ids: Vec<GroupId> = self.ghost.groups.keys().copied().filter(|id| id.0 == g).collect();
@@ -554,7 +627,7 @@ impl Cluster {
         }
     }
 
-    /// A leader of the slot that no quorum hears of steps down.
+    /// Checks that a slot leader without an active quorum steps down within 2.5 s.
     fn check_leader_steps_down(&mut self, n: NodeNo) {
         let (now, paused) = (self.now, self.nodes[n].paused_until + 500 * MS > self.now);
         let Some(live) = self.nodes[n].groups[SLOT].as_mut() else { return };
@@ -565,12 +638,12 @@ impl Cluster {
         } else if now - since > 2_500 * MS {
             self.report_violation(
                 "check-quorum",
-                format!("n{n} leads the slot for {} ms and nobody hears it", (now - since) / MS),
+                format!("n{n} still leads the slot after {} ms without an active quorum", (now - since) / MS),
             );
         }
     }
 
-    /// I5: an item that two logs share has the same prefix in both.
+    /// Checks log matching (I5): if two logs share an entry, they are identical up to that entry.
     fn check_log_matching(&mut self, g: GroupNo) {
         for a in 0..self.nodes.len() {
             for b in a + 1..self.nodes.len() {
@@ -583,13 +656,14 @@ impl Cluster {
                 let (x, y) = (&x.items, &y.items);
                 let low = x.log.base.index.max(y.log.base.index);
                 let high = x.log.end().index.min(y.log.end().index);
-                // The last index at which they agree on the epoch: everything before must agree too.
+                // Find the last index at which the epochs match. The entries before it must match too; only the last
+                // 200 are compared.
                 let same_epoch = |i: u64| x.get(i).zip(y.get(i)).is_some_and(|(p, q)| p.epoch == q.epoch);
                 let Some(last_match) = (low + 1..=high).rev().find(|i| same_epoch(*i)) else { continue };
                 let from = last_match.saturating_sub(200).max(low) + 1;
                 let mismatch = (from..=last_match).find(|i| x.get(*i) != y.get(*i));
                 if let Some(i) = mismatch {
-                    let message = format!("g{g}: n{a} and n{b} share entry {last_match} and differ at {i}");
+                    let message = format!("g{g}: n{a} and n{b} share entry {last_match} but differ at index {i}");
                     return self.report_violation_with_facts(
                         "I5",
                         message,
@@ -600,12 +674,12 @@ impl Cluster {
         }
     }
 
-    /// I14: whichever quorum survives, one of it has each acknowledged entry.
+    /// Checks that every quorum of intact voters has at least one copy of each recently acknowledged entry (I14).
     fn check_acks(&mut self, id: GroupId) {
         let (g, generation) = id;
         let Some(ghost) = self.ghost.groups.get(&id) else { return };
         let config = if g == SLOT {
-            // As made, until another one is committed.
+            // The initial config applies until a config entry is committed.
             let initial_voters = (0..self.plan.voters).map(|n| super::replica(n, 0)).collect();
             Some(ghost.config.clone().unwrap_or_else(|| Arc::new(Config::with_voters(initial_voters))))
         } else {
@@ -636,7 +710,7 @@ impl Cluster {
                 .map(|d| d.map(|d| (d.generation, d.items.log.base.index, d.items.log.end(), d.needs_repair)))
                 .collect();
             let message = format!(
-                "g{g}.{generation}: {index} of epoch {epoch} (operation {op}) is acked, a quorum lacks it: {disks:?}"
+                "g{g}.{generation}: a quorum lacks acked entry {index} of epoch {epoch} (operation {op}): {disks:?}"
             );
             let index = *index;
             let replicas: Vec<FactKind> = (0..self.nodes.len()).map(|n| FactKind::LastChange(n, g)).collect();

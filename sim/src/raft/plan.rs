@@ -1,117 +1,136 @@
-//! The plan of a run: the cluster, its load, and faults as episodes. It is data, so that it can be kept, edited and shrunk.
+//! The plan of a run: the cluster size, the workload, and the faults to inject.
+//!
+//! A plan is plain data, so it can be saved, edited and shrunk. Each fault is an [`Episode`] with a start time and a
+//! duration.
 
 use super::NodeNo;
 use wukong_check::rng::Rng;
 
-/// A fault, or something an operator does.
+/// A fault to inject, or an action of the simulated operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// Both directions between two nodes.
+    /// Blocks both directions between two nodes.
     Partition(NodeNo, NodeNo),
+    /// Blocks messages from the first node to the second.
     OneWay(NodeNo, NodeNo),
-    /// A node from all others.
+    /// Partitions a node from all other nodes.
     Isolate(NodeNo),
-    /// The nodes below this number from the others.
+    /// Partitions the nodes with an index below this value from the rest.
     Split(NodeNo),
-    /// What is under way arrives late.
+    /// Delays the messages between two nodes until the episode ends.
     Stall(NodeNo, NodeNo),
-    /// Connections break, and come back at once.
+    /// Resets all connections of a node, which drops the messages in flight. The connections are reestablished
+    /// immediately.
     Reset(NodeNo),
-    /// Latency is this many times higher.
+    /// Multiplies the network latency by this factor, up to a latency of 300 ms.
     SlowNet(u64),
-    /// Messages are lost, doubled, overtaken, in a thousand.
+    /// Loses messages with this probability (per mille), duplicates them with half of it, and reorders them.
     LossyNet(u32),
-    /// The process dies; starts again at the end.
+    /// Crashes a node. It restarts when the episode ends.
     Crash(NodeNo),
-    /// All die at once.
+    /// Crashes all nodes at the same time.
     CrashAll,
+    /// Suspends the process of a node until the episode ends. Its clock keeps running.
     Pause(NodeNo),
-    /// Each sync takes so many ms more.
+    /// Adds this many milliseconds to each disk sync of a node.
     SlowDisk(NodeNo, u64),
+    /// Makes the next disk sync of a node fail.
     FailSync(NodeNo),
-    /// Reads of the log fail, in a thousand.
+    /// Makes the log reads of a node fail with this probability (per mille). Some snapshots that the node receives also
+    /// fail.
     ReadFaults(NodeNo, u32),
-    /// The disk is lost; the node comes back empty at the end.
+    /// Crashes a node and erases its disk. It restarts with a new, empty store when the episode ends.
     Wipe(NodeNo),
-    /// An acknowledged record goes bad; the node restarts at the end.
+    /// Crashes a node and corrupts one durable log entry. It restarts when the episode ends.
     Corrupt(NodeNo),
-    /// Leadership of the slot goes to this node.
+    /// Transfers the slot leadership to this node.
     Transfer(NodeNo),
-    /// The slot's voters become all nodes but this one, as many as before.
+    /// Changes the slot's voters to a set of the same size that excludes this node.
     SlotVotersWithout(NodeNo),
-    /// The channel's voters become all nodes but this one, as many as before.
+    /// Changes the voters of a channel (first field) to a set of the same size that excludes a node (second field).
     ChannelVotersWithout(usize, NodeNo),
-    /// The channel's leader becomes this node.
+    /// Hands over the leadership of a channel (first field) to a node (second field).
     Handover(usize, NodeNo),
-    /// The same, but whoever hands over is cut off from the others with their word of it.
+    /// Like [`Self::Handover`], but isolates the old leader when it is ready to hand over, so that its report is lost.
     IsolatedHandover(usize, NodeNo),
-    /// The channel is elected although nothing is wrong.
+    /// Forces an election in this channel, even if its leader is healthy.
     Elect(usize),
-    /// The channel is deleted and made anew.
+    /// Deletes this channel. The operator then creates it again with a new generation.
     Recreate(usize),
-    /// Each node makes a snapshot and drops the log before it.
+    /// Makes a random subset of the nodes take snapshots and compact their logs.
     Compact,
-    /// Clients pause: channels settle.
+    /// Pauses all clients, so that the channels quiesce.
     Idle,
 }
 
-/// A fault from `at` ms on, for so many ms.
+/// A fault with its start time and duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Episode {
+    /// Start time, in milliseconds of simulated time.
     pub at_ms: u64,
+    /// Duration, in milliseconds. An episode never lasts beyond the fault phase.
     pub duration_ms: u64,
+    /// The fault to inject.
     pub kind: FaultKind,
 }
 
-/// From an event on, other draws than before, and more faults.
+/// A point from which a run continues with different random choices and additional faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Branch {
-    /// So many inputs were handled.
+    /// Number of handled inputs after which the branch is taken.
     pub event: u64,
+    /// The new seed of all random streams.
     pub seed: u64,
+    /// The episodes to add to those that are already scheduled.
     pub episodes: Vec<Episode>,
 }
 
-/// See the module.
+/// The complete description of a run. The same plan always produces the same run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
+    /// The seed of all random streams.
     pub seed: u64,
+    /// Number of nodes, including those that are not voters at the start.
     pub nodes: usize,
-    /// The first so many nodes are voters at the start.
+    /// Number of voters in each group. Nodes `0..voters` are the initial voters.
     pub voters: usize,
+    /// Number of channel groups, in addition to the slot group.
     pub channels: usize,
+    /// Number of clients.
     pub clients: usize,
-    /// Between two operations of a client, ms on average.
+    /// Typical time between two operations of a client, in milliseconds.
     pub think_ms: u64,
-    /// Of an operation's reads, in a thousand.
+    /// Probability that an operation is a read, per mille.
     pub read_share: u32,
+    /// Whether the slot group serves lease reads.
     pub lease: bool,
-    /// Replicas are told when the link to a node ends, whether it has died or not.
+    /// Whether replicas receive `PeerDown` when a node crashes, is isolated, or has its connections reset.
     pub notify_peer_down: bool,
-    /// Entries in a batch, at most.
+    /// Maximum number of entries in one proposal.
     pub batch: u64,
-    /// Proposals that a client makes without waiting, at most.
+    /// Limit on the number of proposals that a client sends without waiting for a result. 1 disables pipelining.
     pub pipeline: u64,
-    /// Mean latency of a message, µs.
+    /// Typical one-way message latency, in microseconds.
     pub latency_us: u64,
-    /// Mean time of a sync, µs.
+    /// Typical duration of a disk sync, in microseconds.
     pub sync_us: u64,
-    /// Largest drift of a clock, in a million.
+    /// Maximum clock drift of a node in either direction, in parts per million.
     pub drift_ppm: u64,
-    /// Idle time after which a channel settles, ms.
+    /// Idle time after which a channel quiesces, in milliseconds.
     pub quiesce_after_ms: u64,
-    /// Length of the part with faults, ms.
+    /// Duration of the fault phase, in milliseconds. The recovery phase follows it.
     pub duration_ms: u64,
+    /// The faults to inject.
     pub episodes: Vec<Episode>,
-    /// Ascending by event.
+    /// The branches to take, sorted by [`Branch::event`].
     pub branches: Vec<Branch>,
 }
 
-/// Families of faults; a run has about half of them.
+/// Number of fault families in `generate_fault`. Each plan enables about half of them.
 const FAULT_FAMILIES: usize = 9;
 
 impl Plan {
-    /// A plan of at least so many ms of faults.
+    /// Generates a random plan from `seed`, with a fault phase of `duration_ms` milliseconds.
     #[must_use]
     pub fn generate(seed: u64, duration_ms: u64) -> Self {
         let mut rng = Rng::fork(seed, "plan", 0);
@@ -129,7 +148,7 @@ impl Plan {
             notify_peer_down: Rng::fork(seed, "notice", 0).chance(500),
             batch: *rng.pick(&[1, 1, 3, 16]),
             pipeline: *rng.pick(&[1, 32, 64, 64, 64, 128, 128, 128, 128, 128]),
-            // Disks are mostly slower than links: then a sync takes several appends.
+            // Make disks slower than links in most plans, so that one sync covers several appends.
             latency_us: *rng.pick(&[50, 50, 50, 50, 200, 200, 200, 200, 500, 2_000]),
             sync_us: *rng.pick(&[50, 2_000, 5_000, 5_000, 10_000, 10_000, 10_000, 10_000, 10_000, 20_000]),
             drift_ppm: if lease { rng.below(9_000) } else { rng.below(50_000) },
@@ -138,20 +157,20 @@ impl Plan {
             episodes: Vec::new(),
             branches: Vec::new(),
         };
-        // So many proposals in a second, from all clients together.
+        // Proposals per second, summed over all clients.
         let proposal_rate = if plan.pipeline > 1 { rng.between(1_300, 2_400) } else { rng.between(60, 150) };
         plan.think_ms = (plan.clients as u64 * plan.pipeline.div_ceil(2) * 1_000 / proposal_rate).max(5);
         plan.episodes = plan.generate_episodes(1_500, duration_ms, &mut rng);
         plan
     }
 
-    /// Episodes from `at` ms on.
+    /// Generates episodes that start in `at_ms..until`, in milliseconds.
     fn generate_episodes(&self, mut at_ms: u64, until: u64, rng: &mut Rng) -> Vec<Episode> {
         let families: Vec<usize> = {
             let enabled: Vec<usize> = (0..FAULT_FAMILIES).filter(|_| rng.chance(550)).collect();
             if enabled.is_empty() { vec![0] } else { enabled }
         };
-        // Mean distance between two episodes.
+        // Mean time between the starts of two episodes, in milliseconds.
         let mean_interval = rng.between(150, 900);
         let mut episodes = Vec::new();
         while at_ms < until {
@@ -166,7 +185,8 @@ impl Plan {
         episodes
     }
 
-    /// Another future from `event` on, which happens at `now` ms.
+    /// Generates a branch that is taken after `event` inputs. `now` is the simulated time at that point, in
+    /// milliseconds.
     #[must_use]
     pub fn generate_branch(&self, event: u64, now: u64, seed: u64) -> Branch {
         let mut rng = Rng::fork(seed, "branch", event);

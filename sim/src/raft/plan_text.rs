@@ -1,13 +1,16 @@
-//! Plans as text: one line for each fact, so that a kept failure can be read and edited.
+//! The text format of plans (`raft scenario v1`).
+//!
+//! Each setting, episode and branch is one line, so that a saved failure is easy to read and edit.
 
 use super::plan::{Branch, Episode, FaultKind, Plan};
 use std::fmt::Write;
 
 impl Plan {
+    /// Formats the plan as text that [`Self::parse`] reads back.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut out = String::from("raft scenario v1\n");
-        let mut write_line = |name: &str, v: u64| writeln!(out, "{name} {v}").expect("a string takes all");
+        let mut write_line = |name: &str, v: u64| writeln!(out, "{name} {v}").expect("writing to a String cannot fail");
         write_line("seed", self.seed);
         write_line("nodes", self.nodes as u64);
         write_line("voters", self.voters as u64);
@@ -27,19 +30,22 @@ impl Plan {
         let write_episodes = |out: &mut String, episodes: &[Episode]| {
             for e in episodes {
                 writeln!(out, "at {} for {} {}", e.at_ms, e.duration_ms, format_fault(e.kind))
-                    .expect("a string takes all");
+                    .expect("writing to a String cannot fail");
             }
         };
         write_episodes(&mut out, &self.episodes);
         for b in &self.branches {
-            writeln!(out, "branch {} {}", b.event, b.seed).expect("a string takes all");
+            writeln!(out, "branch {} {}", b.event, b.seed).expect("writing to a String cannot fail");
             write_episodes(&mut out, &b.episodes);
         }
         out
     }
 
+    /// Parses a plan from text. A `#` starts a comment. Omitted settings get default values.
+    ///
     /// # Errors
-    /// The line that is not understood, and why.
+    /// Returns an error if the header is missing, a line is invalid, the cluster size is out of range, or a fault
+    /// refers to a node or channel that does not exist.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut lines = text.lines().map(|l| l.split('#').next().unwrap_or("").trim()).enumerate();
         let first = lines.by_ref().find(|(_, l)| !l.is_empty());
@@ -51,7 +57,10 @@ impl Plan {
             plan.parse_line(line).map_err(|error| format!("line {}: `{line}`: {error}", n + 1))?;
         }
         if plan.voters == 0 || plan.voters > plan.nodes || plan.nodes > 9 || plan.channels > 64 {
-            return Err("1 to 9 nodes, of which 1 or more are voters, and at most 64 channels".into());
+            return Err(
+                "a plan must have 1 to 9 nodes, at least 1 voter, no more voters than nodes, and at most 64 channels"
+                    .into(),
+            );
         }
         let in_range = |k: &FaultKind| {
             fault_args(*k).iter().zip(arg_types(*k)).all(|(v, arg_type)| match arg_type {
@@ -62,7 +71,7 @@ impl Plan {
         };
         let branch_episodes = plan.branches.iter().flat_map(|b| &b.episodes);
         match plan.episodes.iter().chain(branch_episodes).find(|e| !in_range(&e.kind)) {
-            Some(e) => Err(format!("`{}` names a node or channel that is not there", format_fault(e.kind))),
+            Some(e) => Err(format!("`{}` refers to a node or channel that does not exist", format_fault(e.kind))),
             None => Ok(plan),
         }
     }
@@ -70,7 +79,7 @@ impl Plan {
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let number = |at: usize| -> Result<u64, String> {
-            words.get(at).ok_or("a number is missing")?.parse().map_err(|_| "not a number".to_owned())
+            words.get(at).ok_or("missing number")?.parse().map_err(|_| "invalid number".to_owned())
         };
         let v = number(1)?;
         match words[0] {
@@ -91,7 +100,7 @@ impl Plan {
             "quiesce-after" => self.quiesce_after_ms = v.max(1),
             "duration" => self.duration_ms = v,
             "at" => {
-                let kind = words.get(4).ok_or("what happens is missing")?;
+                let kind = words.get(4).ok_or("missing fault name")?;
                 let (x, y) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
                 let kind = parse_fault(kind, x, y).ok_or("unknown fault")?;
                 if words.len() != 5 + fault_args(kind).len() {
@@ -101,7 +110,7 @@ impl Plan {
                 self.branches.last_mut().map_or(&mut self.episodes, |b| &mut b.episodes).push(episode);
             }
             "branch" => self.branches.push(Branch { event: v, seed: number(2)?, episodes: Vec::new() }),
-            _ => return Err("unknown word".into()),
+            _ => return Err("unknown keyword".into()),
         }
         Ok(())
     }
@@ -165,7 +174,7 @@ fn fault_args(kind: FaultKind) -> Vec<u64> {
     }
 }
 
-/// What each number is: a node, a channel, or just a number.
+/// Returns the type of each argument of a fault: `n` for a node, `c` for a channel, and `x` for a plain number.
 fn arg_types(kind: FaultKind) -> std::str::Chars<'static> {
     match kind {
         FaultKind::Partition(..) | FaultKind::OneWay(..) | FaultKind::Stall(..) => "nn",
@@ -178,7 +187,7 @@ fn arg_types(kind: FaultKind) -> std::str::Chars<'static> {
     .chars()
 }
 
-/// The nodes that a fault is about; None: all.
+/// Returns the nodes that a fault affects, or `None` if it is not limited to specific nodes.
 #[must_use]
 pub fn affected_nodes(kind: FaultKind) -> Option<Vec<usize>> {
     let node_args = fault_args(kind).into_iter().zip(arg_types(kind)).filter(|(_, arg_type)| *arg_type == 'n');
@@ -186,11 +195,11 @@ pub fn affected_nodes(kind: FaultKind) -> Option<Vec<usize>> {
     (!nodes.is_empty() && !matches!(kind, FaultKind::Split(_))).then_some(nodes)
 }
 
-/// The words of a fault in a plan.
+/// Formats a fault as its keyword and arguments, such as `partition 0 2`.
 #[must_use]
 pub fn format_fault(kind: FaultKind) -> String {
     fault_args(kind).iter().fold(keyword(kind).to_owned(), |mut text, n| {
-        write!(text, " {n}").expect("a string takes all");
+        write!(text, " {n}").expect("writing to a String cannot fail");
         text
     })
 }
@@ -241,7 +250,7 @@ mod tests {
         let episodes = plan.episodes.split_off(plan.episodes.len() / 2);
         plan.branches.push(Branch { event: 4_711, seed: 8, episodes });
         assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
-        assert!(Plan::parse("raft scenario v1\nat 5 for 3 crash 99").unwrap_err().contains("not there"));
+        assert!(Plan::parse("raft scenario v1\nat 5 for 3 crash 99").unwrap_err().contains("does not exist"));
         assert!(Plan::parse("raft scenario v1\nat 5 for 3 fly 1").unwrap_err().contains("line 2"));
     }
 }

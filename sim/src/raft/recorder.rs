@@ -1,4 +1,7 @@
-//! What a recorded run remembers: every input, what it changed, and what it rests on. A run that is not recorded pays nothing.
+//! Records the events of a run as facts, each with its changes and its causes.
+//!
+//! [`super::explain`] uses the facts to explain a violation. If recording is disabled, the methods in this module
+//! record nothing.
 
 use super::cluster::Cluster;
 use super::ghost::GroupId;
@@ -12,73 +15,77 @@ use wukong_core::raft::journal::WriteToken;
 use wukong_core::raft::message::{Envelope, Item, Message};
 use wukong_core::time::Instant;
 
-/// Number of a fact in the order of the run.
+/// The index of a fact in [`Recorder::facts`]. Later facts have higher ids.
 pub type FactId = u32;
-/// No fact.
+/// The id that stands for no fact.
 pub const NO_FACT: FactId = u32::MAX;
 
-/// How a fact brought another one about.
+/// The relation between a cause (an earlier fact) and its effect (a later fact).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CauseKind {
-    /// It sent the message.
+    /// The cause sent the message that the effect received.
     MessageSent,
-    /// It began the write that completed.
+    /// The cause started the write that completed in the effect.
     WriteStarted,
-    /// It set the timer that fired.
+    /// The cause armed the timer that fired in the effect.
     TimerArmed,
-    /// Its owner did what it asked for.
+    /// The cause requested work from the driver, such as a log read, and the effect is the result.
     Request,
-    /// A fault, a start, or the slot leader at the same moment.
+    /// The cause is a fault, a node start or an action of the slot leader that directly triggered the effect.
     Trigger,
-    /// It made this replica leader, or candidate.
+    /// The cause gave the replica its role, such as leader or candidate.
     RoleChange,
-    /// It is the acknowledgement of a node.
+    /// The cause is an acknowledgment from this node that the leader counted.
     Ack(NodeNo),
-    /// It is the vote of a node.
+    /// The cause is a vote from this node that the candidate counted.
     Vote(NodeNo),
-    /// It made what the disk of this replica holds.
+    /// The cause is the last change to the replica's durable log position.
     DiskChange,
-    /// It was the last to change this replica's log.
+    /// The cause is the last change to the replica's log.
     LogChange,
-    /// It made this replica's promise.
+    /// The cause is the last change to the replica's hard state (epoch and vote).
     HardStateChange,
-    /// It was the last to move the commit index here.
+    /// The cause is the last change to the replica's commit index.
     CommitIndexChange,
-    /// What the failed check compares with.
+    /// The fact is one that the violation contradicts. The text describes it.
     Contradicts(&'static str),
+    /// The fact is the one being explained, usually the one in which the violation was detected.
     Failure,
 }
 
-/// Something that happened.
+/// A recorded event, such as an input to a replica, a crash, or the start of a fault.
 #[derive(Clone, Debug)]
 pub struct Fact {
-    /// ns.
+    /// The global time of the event, in nanoseconds.
     pub at: u64,
-    /// None: to the world.
+    /// The node on which the event happened, or `None` for a cluster-wide event.
     pub node: Option<NodeNo>,
+    /// The group that the event belongs to, or `None` if it is not specific to a group.
     pub group: Option<GroupNo>,
+    /// A short description of the event.
     pub description: String,
-    /// What it changed, in words.
+    /// A comma-separated description of the state changes and outputs that the event produced.
     pub changes: String,
+    /// The earlier facts that caused this one.
     pub causes: Vec<(FactId, CauseKind)>,
-    /// It changed what the replica stands for, not only when it wants to be called.
+    /// Whether the event changed relevant state, such as the role, log or commit index, and not only a timer.
     pub significant: bool,
 }
 
-/// Names a fact by what was done in it.
+/// A key for looking up a fact by what happened in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FactKind {
-    /// Somebody became leader of this epoch.
+    /// A replica became the leader of this group in this epoch.
     LeaderElected(GroupId, u64),
-    /// A commit index first covered this entry.
+    /// A commit index of this group first covered the entry at this index.
     EntryCommitted(GroupId, u64),
-    /// A client was told that this entry is stored.
+    /// The entry at this index of this group was acknowledged to a client.
     EntryAcked(GroupId, u64),
-    /// The last decisive fact of a replica.
+    /// The last significant change of the replica on this node in this group.
     LastChange(NodeNo, GroupNo),
 }
 
-/// The facts that a replica stands on.
+/// The fact that last changed each part of a replica's state, or `NO_FACT`.
 #[derive(Clone, Copy, Debug)]
 struct LastChanges {
     log: FactId,
@@ -87,6 +94,7 @@ struct LastChanges {
     role: FactId,
     commit_index: FactId,
     timer: FactId,
+    /// The last significant fact of any kind.
     last: FactId,
 }
 
@@ -104,7 +112,7 @@ impl Default for LastChanges {
     }
 }
 
-/// A replica as seen from outside, before and after a step.
+/// The observable state of a replica. It is compared before and after a step to find the changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ReplicaStatus {
     epoch: Epoch,
@@ -116,25 +124,32 @@ struct ReplicaStatus {
     hw: u64,
     deadline: Instant,
     quiesced: bool,
-    /// What the sender of the message has durably, as a leader knows it.
+    /// The durable position of the current message's sender, as known to this replica if it is the leader.
     peer_durable: Option<Position>,
 }
 
-/// See the module.
+/// The facts of a run, and the indexes that are needed to find the causes of new facts.
 #[derive(Clone, Debug)]
 pub struct Recorder {
+    /// All facts in chronological order, indexed by [`FactId`].
     pub facts: Vec<Fact>,
+    /// The fact that is being handled. It becomes the cause of the next fact.
     current: FactId,
     last_changes: BTreeMap<(NodeNo, GroupNo), LastChanges>,
+    /// The fact that started each write.
     writes: BTreeMap<(NodeNo, GroupNo, WriteToken), FactId>,
+    /// The latest acknowledgment, by leader, group and follower.
     acks: BTreeMap<(NodeNo, GroupNo, NodeNo), FactId>,
+    /// The granted votes, by candidate, group and voter.
     votes: BTreeMap<(NodeNo, GroupNo, NodeNo), FactId>,
     by_kind: BTreeMap<FactKind, FactId>,
-    /// The last crash of each node.
+    /// The latest crash of each node.
     crashes: BTreeMap<NodeNo, FactId>,
-    /// For each violation: where it was noticed, and what it contradicts.
+    /// One entry per violation, with the fact in which it was detected and the facts that it contradicts.
     pub failures: Vec<Vec<(FactId, CauseKind)>>,
+    /// The status of the replica before the current step.
     status_before: Option<ReplicaStatus>,
+    /// The sender of the current input, if the input is a message.
     sender: Option<Replica>,
 }
 
@@ -182,11 +197,11 @@ impl Recorder {
         if let Some(f) = self.current_fact() {
             f.significant |= significant;
             let separator = if f.changes.is_empty() { "" } else { ", " };
-            write!(f.changes, "{separator}{change}").expect("a string takes all");
+            write!(f.changes, "{separator}{change}").expect("writing to a String cannot fail");
         }
     }
 
-    /// The fact in which `deed` was done, if it was.
+    /// Returns the fact that `kind` identifies, or `None` if no such fact was recorded.
     #[must_use]
     pub fn find(&self, kind: FactKind) -> Option<FactId> {
         match kind {
@@ -199,7 +214,7 @@ impl Recorder {
         self.last_changes.entry((n, g)).or_default()
     }
 
-    /// Acknowledgements of other nodes that a leader holds.
+    /// Adds the latest acknowledgment from each follower of the leader on node `n` as a cause of the current fact.
     fn add_ack_causes(&mut self, n: NodeNo, g: GroupNo) {
         let acks: Vec<_> = self.acks.range((n, g, 0)..=(n, g, NodeNo::MAX)).map(|(k, f)| (k.2, *f)).collect();
         for (peer, fact) in acks {
@@ -208,7 +223,7 @@ impl Recorder {
     }
 }
 
-/// A message in a few words.
+/// Returns a one-line summary of a Raft message.
 #[must_use]
 pub fn describe_message(m: &Envelope) -> String {
     let pos = |p: &Position| format!("{}.{}", p.epoch, p.index);
@@ -216,19 +231,19 @@ pub fn describe_message(m: &Envelope) -> String {
         Message::Items { prev, items, hw, .. } => {
             let markers = items.iter().filter(|i| matches!(i, Item::EpochMarker { .. })).count();
             let entries = items.len() - markers;
-            format!("Items after {} +{entries} entries +{markers} marks, hw {hw}", pos(prev))
+            format!("Items after {} +{entries} entries +{markers} markers, hw {hw}", pos(prev))
         }
         Message::Fetch(f) => {
-            format!("Fetch #{} at {}, durable {}, beat {}", f.seq, pos(&f.pos), pos(&f.durable), f.heartbeat_seq)
+            format!("Fetch #{} at {}, durable {}, heartbeat {}", f.seq, pos(&f.pos), pos(&f.durable), f.heartbeat_seq)
         }
         Message::VoteReq { pos: p, transfer } => {
-            format!("VoteReq at {}{}", pos(p), if transfer.is_some() { ", as told to" } else { "" })
+            format!("VoteReq at {}{}", pos(p), if transfer.is_some() { ", leadership transfer" } else { "" })
         }
         Message::PreVoteReq { next_epoch, pos: p } => format!("PreVoteReq for {next_epoch} at {}", pos(p)),
         Message::PreVoteResp { next_epoch, granted, .. } => format!("PreVoteResp for {next_epoch}: {granted}"),
         Message::VoteResp { granted } => format!("VoteResp: {granted}"),
         Message::FenceResp { durable, corrupt, .. } => {
-            format!("FenceResp, durable {}{}", pos(durable), if *corrupt { ", damaged" } else { "" })
+            format!("FenceResp, durable {}{}", pos(durable), if *corrupt { ", corrupt" } else { "" })
         }
         Message::Heartbeat { seq, hw } => format!("Heartbeat {seq}, hw {hw}"),
         Message::BeginEpoch { marker_index, hw, .. } => format!("BeginEpoch, marker at {marker_index}, hw {hw}"),
@@ -236,32 +251,40 @@ pub fn describe_message(m: &Envelope) -> String {
         Message::Diverged { req_pos, keep } => format!("Diverged at {}, keep {}", pos(req_pos), pos(keep)),
         other => other.name().to_owned(),
     };
-    format!("{description} of epoch {}", m.epoch)
+    format!("{description} in epoch {}", m.epoch)
 }
 
+/// Returns a one-line summary of an input, and its relation to the fact that caused it.
 fn describe_input(input: &Input) -> (String, CauseKind) {
     match input {
         Input::Message(m) => (format!("<- n{} {}", node_of(m.from), describe_message(m)), CauseKind::MessageSent),
-        Input::Tick => ("its timer fires".into(), CauseKind::TimerArmed),
+        Input::Tick => ("timer fires".into(), CauseKind::TimerArmed),
         Input::Persisted(token) => (format!("write {} is durable", token.0), CauseKind::WriteStarted),
         Input::PersistFailed(token) => (format!("write {} failed", token.0), CauseKind::WriteStarted),
         Input::LogRead { entries, .. } => {
-            (format!("read of the log: {:?} entries", entries.as_ref().map(Vec::len)), CauseKind::Request)
+            (format!("log read returns {:?} entries", entries.as_ref().map(Vec::len)), CauseKind::Request)
         }
         Input::Propose { ctx, batch } if *ctx < super::workload::COMMAND_CTX_BASE => {
             (format!("operation {ctx}: append {}", batch.len()), CauseKind::Trigger)
         }
-        Input::Propose { .. } => ("command of the slot leader".into(), CauseKind::Trigger),
+        Input::Propose { .. } => ("slot leader proposes a command".into(), CauseKind::Trigger),
         Input::Read { ctx } => (format!("operation {ctx}: read"), CauseKind::Trigger),
-        Input::LeaseRead { ctx } => (format!("operation {ctx}: read by lease"), CauseKind::Trigger),
+        Input::LeaseRead { ctx } => (format!("operation {ctx}: lease read"), CauseKind::Trigger),
         Input::Assign(a) => {
-            let leader = a.leader.map_or_else(|| "nobody".into(), |(r, _)| format!("n{}", node_of(r)));
-            (format!("told: epoch {}, led by {leader}, {} voters", a.epoch, a.voters.len()), CauseKind::MessageSent)
+            let leader = a.leader.map_or_else(|| "none".into(), |(r, _)| format!("n{}", node_of(r)));
+            (
+                format!("assignment: epoch {}, leader {leader}, {} voters", a.epoch, a.voters.len()),
+                CauseKind::MessageSent,
+            )
         }
-        Input::Handover { target } => (format!("told: hand over to n{}", node_of(*target)), CauseKind::MessageSent),
-        Input::Transfer { target, .. } => (format!("asked: transfer to n{}", node_of(*target)), CauseKind::Trigger),
-        Input::PeerUp(r) => (format!("n{} can be reached again", node_of(*r)), CauseKind::Trigger),
-        Input::ProposeConfig { change, .. } => (format!("asked: {}", truncated_debug(change, 60)), CauseKind::Trigger),
+        Input::Handover { target } => (format!("request: hand over to n{}", node_of(*target)), CauseKind::MessageSent),
+        Input::Transfer { target, .. } => {
+            (format!("request: transfer leadership to n{}", node_of(*target)), CauseKind::Trigger)
+        }
+        Input::PeerUp(r) => (format!("n{} is reachable again", node_of(*r)), CauseKind::Trigger),
+        Input::ProposeConfig { change, .. } => {
+            (format!("config change: {}", truncated_debug(change, 60)), CauseKind::Trigger)
+        }
         other => (truncated_debug(other, 60), CauseKind::Request),
     }
 }
@@ -271,24 +294,27 @@ fn truncated_debug(value: &dyn Debug, chars_max: usize) -> String {
 }
 
 impl Cluster {
-    /// What happens next follows from this fact.
+    /// Makes `cause` the cause of the next recorded fact.
     pub fn set_cause(&mut self, cause: FactId) {
         if let Some(r) = self.recorder.as_mut() {
             r.current = cause;
         }
     }
 
+    /// Returns the fact that is being handled, or [`NO_FACT`] if there is none or the run is not recorded.
     #[must_use]
     pub fn current_cause(&self) -> FactId {
         self.recorder.as_ref().map_or(NO_FACT, |r| r.current)
     }
 
+    /// Makes the fact that started the write `token` the cause of the next recorded fact.
     pub fn set_cause_to_write(&mut self, n: NodeNo, g: GroupNo, token: WriteToken) {
         if let Some(r) = self.recorder.as_mut() {
             r.current = r.writes.get(&(n, g, token)).copied().unwrap_or(NO_FACT);
         }
     }
 
+    /// Makes the fact that last changed the replica's deadline the cause of the next recorded fact.
     pub fn set_cause_to_timer(&mut self, n: NodeNo, g: GroupNo) {
         if let Some(r) = self.recorder.as_mut() {
             r.current = r.last_changes.get(&(n, g)).map_or(NO_FACT, |s| s.timer);
@@ -318,12 +344,14 @@ impl Cluster {
         r.add(Fact { at, node, group, description, changes: String::new(), causes, significant: node.is_none() });
     }
 
+    /// Records a cluster-wide event, such as the start or end of a fault.
     pub fn record_cluster_event(&mut self, description: &dyn Display) {
         if self.recorder.is_some() {
             self.record(None, None, description.to_string(), CauseKind::Trigger);
         }
     }
 
+    /// Records a crash of node `n`, which becomes a cause of the node's next start.
     pub fn record_crash(&mut self, n: NodeNo, description: &str) {
         self.record(Some(n), None, description.to_owned(), CauseKind::Trigger);
         if let Some(r) = self.recorder.as_mut() {
@@ -331,7 +359,8 @@ impl Cluster {
         }
     }
 
-    /// A replica begins to run: it stands on what its disk holds.
+    /// Records the start of a replica. Its causes are the node's last crash and the last changes to the replica's
+    /// durable state.
     pub fn record_replica_start(&mut self, n: NodeNo, g: GroupNo, action: &str) {
         let Some(status) = self.recorder.as_ref().and_then(|_| self.status(n, g, None)) else { return };
         let previous_cause = self.current_cause();
@@ -345,7 +374,7 @@ impl Cluster {
         r.add_cause(old.disk, CauseKind::DiskChange);
         r.add_cause(old.hard_state, CauseKind::HardStateChange);
         let (e, end) = (status.epoch, status.end);
-        r.add_change(true, format_args!("{:?}, log ends at {}.{}, promised {e}", status.role, end.epoch, end.index));
+        r.add_change(true, format_args!("{:?}, log ends at {}.{}, epoch {e}", status.role, end.epoch, end.index));
         *r.last_changes_mut(n, g) = LastChanges {
             log: fact,
             disk: fact,
@@ -360,6 +389,7 @@ impl Cluster {
         r.current = previous_cause;
     }
 
+    /// Records an input before the replica handles it, and saves the replica's status for [`Self::record_change`].
     pub fn record_input(&mut self, n: NodeNo, g: GroupNo, input: &Input) {
         if self.recorder.is_none() {
             return;
@@ -376,7 +406,8 @@ impl Cluster {
         }
     }
 
-    /// A step is over: what is different now, and what that rests on.
+    /// Compares the replica's status before and after a step, and adds the changes and their causes to the current
+    /// fact.
     pub fn record_change(&mut self, n: NodeNo, g: GroupNo) {
         let Some(from) = self.recorder.as_ref().map(|r| r.sender) else { return };
         let Some(after) = self.status(n, g, from) else { return };
@@ -387,7 +418,7 @@ impl Cluster {
         let mut new = LastChanges { last: old.last, ..old };
         if let (Some(from), true) = (from, after.peer_durable != before.peer_durable) {
             r.acks.insert((n, g, node_of(from)), fact);
-            r.add_change(false, format_args!("n{} has {}", node_of(from), after.peer_durable.map_or(0, |p| p.index)));
+            r.add_change(false, format_args!("n{} acked {}", node_of(from), after.peer_durable.map_or(0, |p| p.index)));
         }
         if (after.epoch, after.voted_for) != (before.epoch, before.voted_for) {
             new.hard_state = fact;
@@ -396,8 +427,8 @@ impl Cluster {
         if (after.role, after.leader) != (before.role, before.leader) {
             new.role = fact;
             r.add_cause(old.role, CauseKind::RoleChange);
-            let leader = after.leader.map_or_else(|| "nobody".into(), |l| format!("n{}", node_of(l)));
-            r.add_change(true, format_args!("{:?}, led by {leader}", after.role));
+            let leader = after.leader.map_or_else(|| "none".into(), |l| format!("n{}", node_of(l)));
+            r.add_change(true, format_args!("{:?}, leader {leader}", after.role));
         }
         if after.end != before.end {
             new.log = fact;
@@ -424,7 +455,7 @@ impl Cluster {
             r.add_cause(old.log, CauseKind::LogChange);
         }
         if after.quiesced != before.quiesced {
-            r.add_change(true, format_args!("{}", if after.quiesced { "settled" } else { "awake" }));
+            r.add_change(true, format_args!("{}", if after.quiesced { "quiesced" } else { "woken" }));
         }
         if after.deadline != before.deadline {
             new.timer = fact;
@@ -435,6 +466,7 @@ impl Cluster {
         *r.last_changes_mut(n, g) = new;
     }
 
+    /// Adds an output of the replica to the current fact, together with the earlier facts that the output depends on.
     pub fn record_output(&mut self, n: NodeNo, g: GroupNo, output: &Output) {
         let id = (g, self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation));
         let is_leader = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_leader());
@@ -446,9 +478,11 @@ impl Cluster {
                 r.writes.insert((n, g, *token), fact);
                 for op in ops {
                     match op {
-                        Op::Truncate(keep) => r.add_change(true, format_args!("cuts to {}.{}", keep.epoch, keep.index)),
+                        Op::Truncate(keep) => {
+                            r.add_change(true, format_args!("truncates to {}.{}", keep.epoch, keep.index))
+                        }
                         Op::ApplySnapshot { snapshot, .. } => {
-                            r.add_change(true, format_args!("log begins at {:?}", snapshot.base))
+                            r.add_change(true, format_args!("installs snapshot at {:?}", snapshot.base))
                         }
                         _ => {}
                     }
@@ -477,7 +511,7 @@ impl Cluster {
                 }
             }
             Output::Outcome { ctx, outcome: Outcome::Committed { first, last, .. } } => {
-                r.add_change(false, format_args!("operation {ctx} is told {first}..{last}"));
+                r.add_change(false, format_args!("operation {ctx} acked at {first}..{last}"));
                 for index in *first..=*last {
                     r.by_kind.insert(FactKind::EntryAcked(id, index), fact);
                 }
@@ -500,16 +534,16 @@ impl Cluster {
                     r.add_cause(old.hard_state, CauseKind::HardStateChange);
                 }
                 Message::PreVoteResp { granted, .. } => {
-                    r.add_change(false, format_args!("pre-vote {}", if *granted { "granted" } else { "refused" }));
+                    r.add_change(false, format_args!("pre-vote {}", if *granted { "granted" } else { "rejected" }));
                     r.add_cause(old.log, CauseKind::LogChange);
                 }
                 Message::FenceResp { .. } => {
-                    r.add_change(true, format_args!("promises n{}", node_of(m.to)));
+                    r.add_change(true, format_args!("acks the fence from n{}", node_of(m.to)));
                     r.add_cause(old.disk, CauseKind::DiskChange);
                 }
                 Message::Fetch(_) => r.add_cause(old.disk, CauseKind::DiskChange),
                 Message::Refuse { kind, .. } => {
-                    r.add_change(false, format_args!("refuses n{}: {kind:?}", node_of(m.to)))
+                    r.add_change(false, format_args!("rejects n{}: {kind:?}", node_of(m.to)))
                 }
                 Message::TimeoutNow { .. } | Message::EndEpoch { .. } | Message::Diverged { .. } => {
                     r.add_change(true, format_args!("sends n{} {}", node_of(m.to), m.message.name()));
@@ -525,19 +559,20 @@ impl Cluster {
         }
     }
 
-    /// The slot leader's controller of a channel hears something.
+    /// Records that the controller of channel `g` on the slot leader `n` received `value`.
     pub fn record_control(&mut self, n: NodeNo, g: GroupNo, value: &dyn Debug) {
         if self.recorder.is_some() {
             self.record(
                 Some(n),
                 Some(g),
-                format!("slot leader hears {}", truncated_debug(value, 70)),
+                format!("slot leader receives {}", truncated_debug(value, 70)),
                 CauseKind::MessageSent,
             );
         }
     }
 
-    /// A check fails at the current fact.
+    /// Records that a violation was detected in the current fact. `related` names the earlier facts that it
+    /// contradicts.
     pub fn record_failure(&mut self, related: &[FactKind]) {
         let Some(r) = self.recorder.as_mut() else { return };
         let mut roots: Vec<(FactId, CauseKind)> = Vec::new();
@@ -546,10 +581,10 @@ impl Cluster {
         }
         for kind in related {
             let cause_kind = CauseKind::Contradicts(match kind {
-                FactKind::LeaderElected(..) => "who led that epoch",
-                FactKind::EntryCommitted(..) => "what was committed there",
-                FactKind::EntryAcked(..) => "what a client was told",
-                FactKind::LastChange(..) => "how the replica stands",
+                FactKind::LeaderElected(..) => "elected the leader of that epoch",
+                FactKind::EntryCommitted(..) => "first committed that index",
+                FactKind::EntryAcked(..) => "acked that index to a client",
+                FactKind::LastChange(..) => "last change of this replica",
             });
             if let Some(fact) = r.find(*kind).filter(|f| !roots.iter().any(|(x, _)| x == f)) {
                 roots.push((fact, cause_kind));

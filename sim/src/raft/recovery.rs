@@ -1,15 +1,19 @@
-//! The end of a run: faults are over, and everything must come together again.
+//! The recovery phase at the end of a run. After the faults have ended, all groups must make progress again and their
+//! replicas must converge.
 
 use super::cluster::Cluster;
 use super::recorder::FactKind;
 use super::{GroupNo, MS, SLOT};
 use wukong_core::raft::group::Role;
 
-/// 20 times the shortest election time.
+/// Time limit for each of the two recovery steps. It is 20 times the minimum election timeout.
 const RECOVERY_TIMEOUT_MS: u64 = 20_000;
 
 impl Cluster {
-    /// Liveness: within a bounded time each group serves, and all of its replicas are equal.
+    /// Runs the recovery phase and checks liveness.
+    ///
+    /// First, every group must commit new proposals within the timeout. Then the clients stop, and the replicas of each
+    /// group must converge within another timeout.
     pub fn run_recovery(&mut self) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
@@ -32,10 +36,10 @@ impl Cluster {
             return;
         }
         if healthy_checks < 2 {
-            let message = format!("{} s after the faults: {reason}", RECOVERY_TIMEOUT_MS / 1_000);
+            let message = format!("not recovered {} s after the faults ended: {reason}", RECOVERY_TIMEOUT_MS / 1_000);
             return self.report_violation_with_facts("liveness", message, &self.replica_facts(group));
         }
-        // Clients stop; what they left must settle on all replicas.
+        // Stop the clients, so that all replicas can reach the same log end.
         self.client_pauses += 1;
         let deadline = self.now + RECOVERY_TIMEOUT_MS * MS;
         let mut divergence = Some(String::new());
@@ -51,7 +55,7 @@ impl Cluster {
         self.check_all();
     }
 
-    /// The replicas of a group, or of all.
+    /// Returns the keys of the last change of each replica of `group`, or of all groups if `None`.
     fn replica_facts(&self, group: Option<GroupNo>) -> Vec<FactKind> {
         let groups = group.map_or(0..=self.plan.channels, |g| g..=g);
         groups.flat_map(|g| (0..self.nodes.len()).map(move |n| FactKind::LastChange(n, g))).collect()
@@ -61,7 +65,8 @@ impl Cluster {
         self.ghost.groups.iter().filter(|(id, _)| id.0 == g).map(|(_, x)| x.acks.len() as u64).sum()
     }
 
-    /// What does not work yet, if anything.
+    /// Returns the first reason why the cluster is not healthy yet, with the affected group if there is one. Returns
+    /// `None` if the cluster is healthy.
     fn find_liveness_problem(&self, acked_before: &[u64]) -> Option<(Option<GroupNo>, String)> {
         if let Some(n) = self.nodes.iter().find(|n| !n.alive) {
             return Some((None, format!("n{} is down", n.index)));
@@ -78,10 +83,13 @@ impl Cluster {
                     .and_then(|n| n.controllers.get(&g))
                     .map(|c| (c.debug_state(), c.deadline(), &c.assignment));
                 let stored = self.ack_count(g) - acked_before;
-                return Some((Some(g), format!("g{g} stored only {stored} in the quiet phase: {controller:?}")));
+                return Some((
+                    Some(g),
+                    format!("g{g} acked only {stored} proposals in the recovery phase; controller: {controller:?}"),
+                ));
             }
             if let Some(n) = corrupt_member(g) {
-                return Some((Some(g), format!("n{} g{g} is still damaged", n.index)));
+                return Some((Some(g), format!("n{} g{g} is still corrupt", n.index)));
             }
         }
         if !self.has_target_voters() {
@@ -93,7 +101,7 @@ impl Cluster {
                 slot_leader.map(|n| n.controllers.values().map(|c| c.debug_state()).collect::<Vec<_>>());
             let members = slot_leader.and_then(|n| n.groups[SLOT].as_ref()).map(|l| l.raft.membership());
             let message = format!(
-                "the voters are not {:?}; {desired_states:?}; but {members:?} and {table:?}",
+                "voters are not {:?} yet; controllers: {desired_states:?}; slot: {members:?}; channels: {table:?}",
                 self.target_voters
             );
             return Some((Some(SLOT), message));
@@ -114,7 +122,7 @@ impl Cluster {
             .is_some_and(|a| a.voters.contains(&me))
     }
 
-    /// Where replicas differ, if they do.
+    /// Returns a description of the first replica that has not converged, or `None` if all have.
     fn find_divergence(&self) -> Option<String> {
         for g in 0..=self.plan.channels {
             let mut first_end = None;
@@ -126,14 +134,16 @@ impl Cluster {
                 let (end, hw, durable, pending) = state;
                 if hw != end.index || durable != end || pending > 0 {
                     return Some(format!(
-                        "n{n} g{g}: end {end:?} hw {hw} durable {durable:?}, {pending} requests open"
+                        "n{n} g{g} not converged: end {end:?}, hw {hw}, durable {durable:?}, {pending} pending requests"
                     ));
                 }
                 if live.raft.is_transferring() {
-                    return Some(format!("n{n} g{g} still refuses proposals"));
+                    return Some(format!("n{n} g{g} still rejects proposals because of a leadership transfer"));
                 }
                 if *first_end.get_or_insert(end) != end {
-                    return Some(format!("n{n} g{g} ends at {end:?}, another at {first_end:?}"));
+                    return Some(format!(
+                        "log of n{n} g{g} ends at {end:?}, but another replica's log ends at {first_end:?}"
+                    ));
                 }
             }
             if first_end.is_none() {

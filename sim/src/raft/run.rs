@@ -1,4 +1,4 @@
-//! One run of a plan, from its start to the judgement.
+//! Runs one plan through its fault phase and its recovery phase, and returns the outcome.
 
 use super::MS;
 use super::cluster::{Cluster, RunOptions};
@@ -9,22 +9,30 @@ use wukong_check::history::Violation;
 use wukong_core::raft::group::Output;
 use wukong_core::raft::message::{Item, Message};
 
-/// What came of a run.
+/// The violations and statistics of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
+    /// The violations found. Empty if the run passed.
     pub violations: Vec<Violation>,
+    /// Number of inputs handled by all replicas.
     pub inputs: u64,
+    /// Number of inputs that were messages with log entries.
     pub msgs_with_entries: u64,
+    /// Number of proposals acknowledged to clients.
     pub acked: u64,
+    /// Number of scheduled fault episodes, including those that were skipped.
     pub episodes: u64,
-    /// ns.
+    /// Simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
+    /// The trace hash. Two runs of the same plan have the same hash.
     pub trace: u64,
+    /// Number of replica outputs that the oracles checked.
     pub checks: u64,
+    /// Hit counts of the states that the run reached.
     pub coverage: Coverage,
 }
 
-/// Runs a plan; a panic of the core is a violation.
+/// Runs a plan to its end or to the first violation. A panic is caught and reported as a violation.
 #[must_use]
 pub fn run(plan: &Plan, options: RunOptions) -> Outcome {
     let run = AssertUnwindSafe(|| {
@@ -47,12 +55,12 @@ pub fn run(plan: &Plan, options: RunOptions) -> Outcome {
     });
     catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        let message = text.unwrap_or("a panic without a message").to_owned();
+        let message = text.unwrap_or("panic without a message").to_owned();
         Outcome { violations: vec![Violation { at: 0, invariant: "panic", message }], ..Outcome::default() }
     })
 }
 
-/// An output in a few words.
+/// Returns a one-line summary of a replica's output, for the printed event log.
 #[must_use]
 pub fn describe_output(output: &Output) -> String {
     match output {
@@ -60,10 +68,10 @@ pub fn describe_output(output: &Output) -> String {
             let description = match &m.message {
                 Message::Items { prev, items, hw, .. } => {
                     let markers = items.iter().filter(|i| matches!(i, Item::EpochMarker { .. })).count();
-                    format!("Items after {}.{} +{} ({markers} marks) hw {hw}", prev.epoch, prev.index, items.len())
+                    format!("Items after {}.{} +{} ({markers} markers) hw {hw}", prev.epoch, prev.index, items.len())
                 }
                 Message::Fetch(f) => format!(
-                    "Fetch #{} pos {}.{} durable {}.{} beat {}",
+                    "Fetch #{} pos {}.{} durable {}.{} heartbeat {}",
                     f.seq, f.pos.epoch, f.pos.index, f.durable.epoch, f.durable.index, f.heartbeat_seq
                 ),
                 other => format!("{other:?}").chars().take(120).collect(),

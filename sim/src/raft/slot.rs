@@ -1,4 +1,4 @@
-//! The state machine of the slot group, and what its commands look like in the log.
+//! The simulated state machine of the slot group, and the encoding of log entry payloads.
 
 use super::GroupNo;
 use bytes::Bytes;
@@ -7,16 +7,17 @@ use std::sync::Arc;
 use wukong_core::store::rows::Assignment;
 use wukong_core::tables::assignment::{AssignCommand, reduce};
 
-/// What an entry means.
+/// The content of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// A client's, by its key: each entry of a run has its own.
+    /// A client's entry, identified by a key that is unique within the run.
     Op(u64),
-    /// A command of the slot, by its number in the run.
+    /// A slot command, identified by its index in `Cluster::commands`.
     Command(u64),
 }
 
-/// Keys as bytes: copies of them cost nothing.
+/// The encodings of the first 65,536 keys. Payloads that point into this table need no allocation and are cheap to
+/// clone.
 static ENCODED_KEYS: [[u8; 8]; 1 << 16] = {
     let mut keys = [[0; 8]; 1 << 16];
     let mut n = 0;
@@ -28,6 +29,7 @@ static ENCODED_KEYS: [[u8; 8]; 1 << 16] = {
 };
 
 impl Payload {
+    /// Encodes the payload as a big-endian `u64`. The top two bits are 0 for `Op` and 1 for `Command`.
     #[must_use]
     pub fn to_bytes(self) -> Bytes {
         let (tag, n) = match self {
@@ -38,6 +40,7 @@ impl Payload {
         Bytes::copy_from_slice(&(tag << 62 | n).to_be_bytes())
     }
 
+    /// Decodes the result of [`Self::to_bytes`]. Returns `None` if `bytes` is not 8 bytes long.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let n = u64::from_be_bytes(bytes.try_into().ok()?);
@@ -45,24 +48,31 @@ impl Payload {
     }
 }
 
-/// The tables of the slot, as of an index.
+/// The state of the slot after applying the log up to `applied`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotState {
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// Chained over everything applied.
+    /// A running hash of all applied entries, for comparing replicas.
     pub hash: u64,
+    /// The current assignment (leader and members) of each channel.
     pub assignments: BTreeMap<GroupNo, Arc<Assignment>>,
 }
 
 impl SlotState {
-    /// Applies the entry `index`; returns the channel that its command was about.
+    /// Applies the entry at `index`. If the entry is a command, returns the channel that the command refers to.
+    ///
+    /// `payload` is `None` for a config entry.
+    ///
+    /// # Panics
+    /// Panics if `index` is not the next index to apply.
     pub fn apply(
         &mut self,
         index: u64,
         payload: Option<Payload>,
         commands: &[(GroupNo, AssignCommand)],
     ) -> Option<GroupNo> {
-        assert_eq!(index, self.applied + 1, "entries are applied in order");
+        assert_eq!(index, self.applied + 1, "entries must be applied in order");
         self.applied = index;
         let Some(payload) = payload else {
             self.update_hash(3);

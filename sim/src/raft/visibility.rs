@@ -1,19 +1,23 @@
-//! What readers saw of a group (I25): an index keeps its entry for ever, and an entry has one index.
+//! Checks invariant I25: once an entry is visible to readers, the content at its index never changes, and its key never
+//! appears at another index.
 
 use std::collections::BTreeMap;
 
-/// Entries by index, as first seen, and the index of each key.
+/// The entries of one group that have been visible to readers.
 #[derive(Clone, Debug, Default)]
 pub struct VisibleEntries {
+    /// The content that was first seen at each index.
     entries: Vec<Option<u64>>,
+    /// The index at which each client key was first seen.
     index_by_key: BTreeMap<u64, u64>,
 }
 
 impl VisibleEntries {
-    /// A reader sees `content` at `index`, counted from 1. `keyed`: it is a client's, and its content is its key.
+    /// Records that `content` is visible at `index`, which starts at 1. `keyed` is `true` for a client's entry, whose
+    /// content is its unique key.
     ///
     /// # Errors
-    /// What that contradicts.
+    /// Returns an error if different content was seen at `index`, or if the same key was seen at another index.
     pub fn observe(&mut self, index: u64, content: u64, keyed: bool) -> Result<(), String> {
         let at = index as usize;
         if self.entries.len() <= at {
@@ -21,10 +25,14 @@ impl VisibleEntries {
         }
         let known = *self.entries[at].get_or_insert(content);
         if known != content {
-            return Err(format!("index {index} was seen as {known:x}, and now as {content:x}"));
+            return Err(format!("content at index {index} changed from {known:x} to {content:x}"));
         }
         let first_index = if keyed { *self.index_by_key.entry(content).or_insert(index) } else { index };
-        if first_index != index { Err(format!("{content:x} is seen at {first_index} and at {index}")) } else { Ok(()) }
+        if first_index != index {
+            Err(format!("key {content:x} is visible at {first_index} and at {index}"))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -42,7 +50,7 @@ mod tests {
         assert_eq!(observe_all(&[(1, 7), (2, 8), (1, 7), (3, 9), (2, 8)]), Ok(()));
         let mut visible = VisibleEntries::default();
         assert_eq!(visible.observe(1, 5, false), Ok(()));
-        assert_eq!(visible.observe(2, 5, false), Ok(()), "what is no client's has no key");
+        assert_eq!(visible.observe(2, 5, false), Ok(()), "entries without a key may have the same content");
     }
 
     #[test]

@@ -1,4 +1,7 @@
-//! Clients: they append to groups and read from them, at whatever node they take for the leader, and remember what they were told.
+//! The simulated clients.
+//!
+//! Each client sends proposals and reads to the node that it believes to be the leader. The results are checked against
+//! the ghost state and recorded in it.
 
 use super::cluster::{Cluster, Event};
 use super::ghost::Operation;
@@ -9,30 +12,36 @@ use wukong_check::rng::Rng;
 use wukong_core::raft::group::{Input, Outcome};
 use wukong_core::tables::assignment::AssignCommand;
 
-/// Marks operations that are not a client's: commands of the slot, and what an operator asks for.
+/// The first `ctx` value for slot commands. The operator's requests use the two values just below it, and client
+/// operations count up from 0.
 pub const COMMAND_CTX_BASE: u64 = 1 << 40;
 
-/// See the module.
+/// A simulated client.
 #[derive(Clone, Debug)]
 pub struct Client {
+    /// The client's own random stream.
     pub rng: Rng,
-    /// The operation without an outcome, and when it is given up.
+    /// The id of the operation that the client is waiting for, and the global time at which it times out.
     pub pending: Option<(u64, u64)>,
-    /// Where it tries next, by group.
+    /// The node that the client believes to be the leader of each group.
     pub leader_hints: Vec<NodeNo>,
-    /// Proposals that follow each other without waiting.
+    /// The pipeline in progress, if any.
     pub pipeline: Option<Pipeline>,
 }
 
-/// What is left of a train.
+/// A sequence of proposals that a client sends without waiting for their results.
 #[derive(Clone, Copy, Debug)]
 pub struct Pipeline {
+    /// The node that receives the proposals.
     pub node: NodeNo,
+    /// The group that receives the proposals.
     pub group: GroupNo,
+    /// Number of proposals left to send.
     pub remaining: u64,
 }
 
 impl Client {
+    /// Creates client number `n`, with a random stream derived from `seed`.
     #[must_use]
     pub fn new(seed: u64, n: usize) -> Self {
         Self { rng: Rng::fork(seed, "client", n as u64), pending: None, leader_hints: Vec::new(), pipeline: None }
@@ -40,6 +49,8 @@ impl Client {
 }
 
 impl Cluster {
+    /// Schedules the next step of client `c`, and starts a read or a proposal unless the client is paused or waiting
+    /// for a result.
     pub fn step_client(&mut self, c: usize) {
         let pipeline = self.clients[c].pipeline.take().filter(|_| self.client_pauses == 0);
         if pipeline.is_some_and(|t| t.remaining > 1) {
@@ -60,7 +71,7 @@ impl Cluster {
             if self.now < deadline {
                 return;
             }
-            // Given up: what became of it is unknown, for ever.
+            // The operation timed out. The client never learns its outcome.
             self.ghost.operations[op as usize].pending = false;
             self.clients[c].pending = None;
         }
@@ -93,6 +104,7 @@ impl Cluster {
         self.arm_timer(node);
     }
 
+    /// Proposes `entries` new entries to the replica of group `g` on `node`, on behalf of client `c`.
     pub fn propose(&mut self, c: usize, node: NodeNo, g: GroupNo, entries: u64) {
         let op = self.start_operation(c, node, g, false, false, entries);
         let first_key = self.ghost.operations[op as usize].first_key;
@@ -104,7 +116,8 @@ impl Cluster {
         self.arm_timer(node);
     }
 
-    /// A refusal ends a train (`outcome`): what follows is for another node.
+    /// Sends the next proposal of a pipeline. `on_outcome` cancels the pipeline after a rejection, so that the client
+    /// tries another node.
     fn continue_pipeline(&mut self, c: usize, pipeline: Pipeline) {
         let Pipeline { node, group, remaining } = pipeline;
         if self.has_replica(node, group) && self.nodes[node].paused_until <= self.now {
@@ -114,6 +127,7 @@ impl Cluster {
         }
     }
 
+    /// Records a new operation in the ghost state, reserves keys for its entries, and returns its id.
     pub fn start_operation(
         &mut self,
         client: usize,
@@ -145,6 +159,7 @@ impl Cluster {
         self.ghost.operations.len() as u64 - 1
     }
 
+    /// Marks the operation as completed and returns it. Returns `None` if it is unknown or no longer pending.
     fn finish_operation(&mut self, ctx: u64) -> Option<Operation> {
         let op = self.ghost.operations.get_mut(ctx as usize)?;
         if !std::mem::take(&mut op.pending) {
@@ -159,7 +174,8 @@ impl Cluster {
         Some(op)
     }
 
-    /// I13, I26: what is said to be committed is; each proposal has one outcome.
+    /// Handles the outcome of a proposal. Checks that the acknowledged entries are committed (I13) and that the outcome
+    /// matches the proposal (I26).
     pub fn on_outcome(&mut self, n: NodeNo, g: GroupNo, ctx: u64, outcome: Outcome) {
         if ctx >= COMMAND_CTX_BASE {
             return;
@@ -191,7 +207,9 @@ impl Cluster {
             && let Some((i, _)) = mismatch
         {
             let actual = ghost.committed.get(i as usize - 1).copied();
-            let message = format!("n{n} g{g} operation {ctx} is told index {i} epoch {epoch}; there is {actual:?}");
+            let message = format!(
+                "n{n} g{g} acks operation {ctx} at index {i} epoch {epoch}, but the committed entry is {actual:?}"
+            );
             return self.report_violation_with_facts("I13", message, &[FactKind::EntryCommitted(op.group, i)]);
         }
         ghost.acked_index = ghost.acked_index.max(last);
@@ -200,13 +218,16 @@ impl Cluster {
         if self.options.oracles && last + 1 - first != op.entries {
             self.report_violation(
                 "I26",
-                format!("operation {ctx} wrote {} entries and is told {first} to {last}", op.entries),
+                format!("operation {ctx} proposed {} entries but is acked with indexes {first} to {last}", op.entries),
             );
         }
         self.finish_operation(ctx);
     }
 
-    /// I21, I22: a read sees everything that was acknowledged before it began.
+    /// Handles the result of a read.
+    ///
+    /// Checks that the read covers all entries acknowledged before it started (I21), and that no newer epoch has
+    /// committed before a lease read (I22).
     pub fn on_read_ready(&mut self, n: NodeNo, g: GroupNo, ctx: u64, index: Result<u64, ()>) {
         let Some(op) = self.finish_operation(ctx) else { return };
         let Ok(index) = index else {
@@ -223,8 +244,10 @@ impl Cluster {
         }
         self.check_visible(n, g, index);
         if index < op.acked_at_start {
-            let message =
-                format!("n{n} g{g} read {ctx} returns {index}; {} was acknowledged before it began", op.acked_at_start);
+            let message = format!(
+                "n{n} g{g} read {ctx} returns index {index}, but index {} was acked before the read started",
+                op.acked_at_start
+            );
             return self.report_violation_with_facts(
                 "I21",
                 message,
@@ -236,7 +259,7 @@ impl Cluster {
             let commit_epoch = self.ghost.group(op.group).commit_epoch;
             if commit_epoch > epoch {
                 let message =
-                    format!("n{n} g{g} serves a lease read in epoch {epoch}; epoch {commit_epoch} has committed");
+                    format!("n{n} g{g} serves a lease read in epoch {epoch} after a commit in epoch {commit_epoch}");
                 let last = self.ghost.group(op.group).committed.len() as u64;
                 let related =
                     [FactKind::LeaderElected(op.group, commit_epoch), FactKind::EntryCommitted(op.group, last)];
@@ -245,7 +268,7 @@ impl Cluster {
         }
     }
 
-    /// A command of the slot, proposed where its leader should be.
+    /// Proposes a command for channel `g` to the slot replica on node `n`, which should be the slot leader.
     pub fn propose_command(&mut self, n: NodeNo, g: GroupNo, command: AssignCommand) {
         self.print_event(n, &format_args!("g{g} proposes {command:?}"));
         let number = self.commands.len() as u64;
@@ -254,7 +277,8 @@ impl Cluster {
         self.queue_input(n, SLOT, Input::Propose { ctx: COMMAND_CTX_BASE + number, batch });
     }
 
-    /// Channels that the slot does not know yet, or that were deleted.
+    /// Proposes the creation of each channel that does not exist yet or was deleted. Does nothing unless a majority of
+    /// the slot's voters is alive.
     pub fn create_missing_channels(&mut self, n: NodeNo) {
         for g in 1..=self.plan.channels {
             if self.nodes[n].slot.assignments.get(&g).is_none_or(|a| a.deleted) {

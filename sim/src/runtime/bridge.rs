@@ -1,9 +1,9 @@
-//! The simulator's one world over production nodes: its clients, scenario and oracles, while reactors run the shards.
+//! Runs a `sim` scenario against the production runtime.
 //!
-//! The world stays one value behind a lock, taken for an instant only. Its heap holds clients, faults and checks; a task runs it to
-//! the simulated time and carries out its orders. Machines and disks of nodes tell it what happens ([`ObservedShard`], [`DiskHandle`]).
-//!
-//! [`ObservedShard`]: super::watch::Watched
+//! The simulator's `World` provides the clients, faults, disks and oracles, while production reactors run the shards.
+//! `World` is behind a mutex that is only held briefly. One task advances its event heap to the current simulated time
+//! and executes the commands that it queues. The nodes report to `World` through `ObservedShard` (shard inputs and
+//! outputs) and `DiskHandle` (disk operations).
 
 use super::cluster::{self, Outcome};
 use super::store::{DiskBackend, lock};
@@ -31,25 +31,27 @@ use wukong_core::ids::Incarnation;
 use wukong_core::store::{Load, WriteBatch};
 use wukong_net::inbox::{Control, PendingCall};
 
-/// Between the end of a process and the next start, at least.
+/// Minimum delay between the exit of a process and its restart.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(5);
 
-/// The world, whose shards somebody else runs.
+/// The simulator's `World`, with mirrors in place of the shards, because the production runtime executes the real ones.
 pub type World = crate::world::World<ShardMirror>;
 
-/// See the module.
+/// Shared handle through which the madsim tasks of a run access its `World`.
 pub struct Bridge {
     world: Mutex<World>,
+    /// The madsim instant that corresponds to time 0 in `World`.
     start: Instant,
-    /// There are orders, or an event that comes earlier.
+    /// Wakes the event loop when a command is queued or an earlier event is scheduled.
     wakeup: Notify,
-    /// What goes up the connections of clients.
+    /// Queue of client-to-server bytes for each open client connection.
     conn_senders: Mutex<BTreeMap<ConnIx, mpsc::UnboundedSender<Bytes>>>,
-    /// Connections by the client's address.
+    /// Client connections by their local address. Entries are never removed.
     conns_by_address: Mutex<BTreeMap<SocketAddr, ConnIx>>,
 }
 
 impl Bridge {
+    /// Creates the `World` for `scenario`. Its clock starts at the current madsim time.
     #[must_use]
     pub fn new(scenario: Scenario) -> Arc<Self> {
         Arc::new(Self {
@@ -61,7 +63,7 @@ impl Bridge {
         })
     }
 
-    /// Looks at the world, or changes it, as it is now.
+    /// Advances `World` to the current simulated time and calls `f` on it. Wakes the event loop if it has new work.
     pub fn with_world<T>(&self, f: impl FnOnce(&mut World) -> T) -> T {
         let mut world = lock(&self.world);
         world.run_until(self.start.elapsed().as_nanos() as u64);
@@ -74,13 +76,13 @@ impl Bridge {
         result
     }
 
-    /// The connection of a client, by its address.
+    /// Returns the client connection that was the first to use the address `peer`, if any.
     #[must_use]
     pub fn conn_for_address(&self, peer: SocketAddr) -> Option<ConnIx> {
         lock(&self.conns_by_address).get(&peer).copied()
     }
 
-    /// Whether the client still has the connection that was the first to come from this address.
+    /// Returns `true` if the client connection that was the first to use the address `peer` is still open.
     #[must_use]
     pub fn is_conn_open(&self, peer: SocketAddr) -> bool {
         self.conn_for_address(peer).is_some_and(|conn| lock(&self.conn_senders).contains_key(&conn))
@@ -90,7 +92,7 @@ impl Bridge {
         self.start + Duration::from_nanos(ns)
     }
 
-    /// Runs the heap and carries out what the world wants, until the run is over.
+    /// Processes the events of `World` and executes its commands until the run is finished.
     async fn run_event_loop(self: Arc<Self>, cluster: Arc<cluster::Cluster>, client_host: NodeHandle) {
         loop {
             let (commands, next, finished) = self.with_world(|w| {
@@ -159,7 +161,7 @@ impl Bridge {
             }
             RuntimeCommand::Write(conn, bytes) => {
                 if let Some(sender) = lock(&self.conn_senders).get(&conn) {
-                    // A connection that broke takes nothing more.
+                    // The send fails only if the connection has ended. The bytes are then dropped.
                     let _ = sender.send(bytes);
                 }
             }
@@ -179,11 +181,12 @@ impl Bridge {
         }
     }
 
-    /// A process that may run is started, after a moment.
+    /// Restarts the process of `node` after `RESTART_DELAY_MIN`, unless `World` has killed or replaced it in the
+    /// meantime.
     async fn start_process(&self, node: usize, cluster: &cluster::Cluster) {
         let running_incarnation = |w: &mut World| w.is_up(node).then(|| w.incarnation(node));
         let expected = self.with_world(running_incarnation);
-        // The first one starts with its machine.
+        // The first incarnation starts automatically when madsim creates the host.
         if expected <= Some(1) {
             return;
         }
@@ -193,9 +196,9 @@ impl Bridge {
         }
     }
 
-    /// A client's connection, to its end.
+    /// Runs one client connection until it ends.
     async fn run_conn(&self, conn: ConnIx, addr: SocketAddr, outgoing: mpsc::UnboundedReceiver<Bytes>) {
-        // However it ends: the client sees the end.
+        // The client sees end of stream, whether the connection closed normally or failed.
         let _ = self.connect_and_relay(conn, addr, outgoing).await;
         lock(&self.conn_senders).remove(&conn);
         self.with_world(|w| w.on_client_eof(conn));
@@ -207,8 +210,9 @@ impl Bridge {
         addr: SocketAddr,
         mut outgoing: mpsc::UnboundedReceiver<Bytes>,
     ) -> std::io::Result<()> {
-        // An address names one connection for ever: a server that stood still may hear of an older one of the same address later. Those
-        // that come with an address again are kept until there is another.
+        // Each local address must identify one connection for the whole run, because a stalled server may accept an old
+        // connection much later. If madsim reuses an address, keep that socket open and connect again until the address
+        // is new.
         let mut duplicates = Vec::new();
         let mut stream = loop {
             let stream = TcpStream::connect(addr).await?;
@@ -242,10 +246,10 @@ impl Bridge {
     }
 }
 
-/// Runs a scenario to its end, within a simulation of its own.
+/// Runs the scenario of `bridge` to completion, then runs the oracles. Must be called in a dedicated madsim runtime.
 pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -> Outcome {
     let client_host = Handle::current().create_node().name("clients").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
-    // It ends with the run.
+    // The event loop returns when the run is finished.
     let _ = tokio::spawn(bridge.clone().run_event_loop(cluster.clone(), client_host)).await;
     let mut outcome = cluster.finish();
     let world_outcome = finish(&mut lock(&bridge.world));
@@ -257,15 +261,19 @@ pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -
     outcome
 }
 
-/// The disk of a node, as its process `life` sees it.
+/// Access to the simulated disk of a node, on behalf of one process incarnation.
 pub struct DiskHandle {
+    /// The bridge whose `World` owns the disk.
     pub bridge: Arc<Bridge>,
+    /// Index of the node, starting at 0.
     pub node: usize,
+    /// Incarnation of the process. All operations fail once this incarnation has exited.
     pub incarnation: u64,
 }
 
 impl DiskHandle {
-    /// A process that is dead does nothing, although its tasks may still run within this instant.
+    /// Calls `f` if this process is still running, and returns `default` otherwise. The tasks of a killed process may
+    /// still be polled within the same simulated instant, and must have no effect.
     fn with_world_or<T>(&self, default: T, f: impl FnOnce(&mut World) -> T) -> T {
         self.bridge.with_world(|w| if w.is_running(self.node, self.incarnation) { f(w) } else { default })
     }

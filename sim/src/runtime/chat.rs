@@ -1,7 +1,8 @@
-//! Users that chat over the simulated network, with the real codec and real keys.
+//! Chat workload for generated plans: users connect over the simulated network with the real codec and real encryption.
 //!
-//! Each sends numbered messages to its neighbours, repeats what was not acknowledged on every new connection, and answers
-//! what it receives. Whoever is failed by one node goes to the next.
+//! Each user sends numbered messages to random other users, resends its unacknowledged messages on every new
+//! connection, and acknowledges the messages that it receives. When a node fails to serve a user, the user picks a node
+//! at random.
 
 use super::cluster::Cluster;
 use super::plan::Plan;
@@ -22,54 +23,64 @@ use wukong_client::session::{Event, Login, OutgoingMessage, Session};
 use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
 const PROTOCOL_VERSION: u8 = 5;
-/// No CONNACK, or no SENDACK although one is owed: the user connects anew.
+/// A user reconnects if an expected CONNACK or SENDACK does not arrive within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Messages of a user without SENDACK.
+/// A user sends no new messages while it has at least this many without a SENDACK.
 const UNACKED_MAX: usize = 12;
 
-/// A message that somebody wants stored.
+/// A message that a user has sent, and resends until it is acknowledged.
 #[derive(Clone, Debug)]
 pub struct Intent {
+    /// Index of the sending user.
     pub from: usize,
+    /// Index of the receiving user.
     pub to: usize,
-    /// Counts the sender's messages from 1: `client_seq`, and with the sender the `client_msg_no`.
+    /// Per-sender message number, starting at 1. Together with the sender, it forms the `client_msg_no`.
     pub client_seq: u32,
-    /// The sender's connection that it left on first.
+    /// Number of the sender's connection on which the message was first sent.
     first_conn_no: u64,
-    /// (seq, id) of the first SENDACK.
+    /// `(message_seq, message_id)` from the successful SENDACK, or `None` if there was none yet.
     pub acked: Option<(u64, i64)>,
 }
 
-/// What all users know.
+/// State shared by all users of a run.
 pub struct ChatState {
+    /// Number of users.
     pub users: usize,
+    /// All messages of all users, in the order in which they were first sent.
     pub intents: Mutex<Vec<Intent>>,
-    /// No new messages any more.
+    /// When set, users send no new messages. They still resend unacknowledged ones.
     pub stop_sending: AtomicBool,
-    /// Everybody goes home.
+    /// When set, users disconnect and their tasks exit.
     pub finished: AtomicBool,
+    /// Number of RECV frames received.
     received: AtomicU64,
+    /// Number of SENDACKs with a reason other than success.
     pub refused: AtomicU64,
 }
 
 impl Intent {
+    /// Returns the `client_msg_no` of the message, which is unique within the run.
     #[must_use]
     pub fn msg_no(&self) -> String {
         format!("u{}-{}", self.from, self.client_seq)
     }
 
+    /// Returns the payload of the message, which names its sender, recipient and number.
     #[must_use]
     pub fn payload(&self) -> Vec<u8> {
         format!("message {} of u{} to u{}", self.client_seq, self.from, self.to).into_bytes()
     }
 }
 
+/// Returns the uid of the user with this index, such as `u3`.
 #[must_use]
 pub fn uid(user: usize) -> String {
     format!("u{user}")
 }
 
 impl ChatState {
+    /// Creates the initial state for the users of `plan`.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         Self {
@@ -82,14 +93,14 @@ impl ChatState {
         }
     }
 
-    /// (acked, received)
+    /// Returns the number of acknowledged messages and the number of received messages.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {
         let acked = lock(&self.intents).iter().filter(|i| i.acked.is_some()).count();
         (acked as u64, self.received.load(Ordering::Relaxed))
     }
 
-    /// Messages without SENDACK.
+    /// Returns the number of messages without a successful SENDACK.
     #[must_use]
     pub fn unacked_count(&self) -> usize {
         lock(&self.intents).iter().filter(|i| i.acked.is_none()).count()
@@ -108,7 +119,7 @@ impl ChatState {
     }
 }
 
-/// Everybody, on a machine of their own.
+/// Spawns one task per user, all on one dedicated client host.
 #[must_use]
 pub fn spawn_users(cluster: &Arc<Cluster>) -> Vec<JoinHandle<()>> {
     let client_host = Handle::current().create_node().name("clients").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
@@ -120,17 +131,18 @@ struct User {
     index: usize,
     rng: Rng,
     keys: KeyPair,
-    /// The node that it tries next.
+    /// Index of the node to connect to next.
     host_index: usize,
-    /// The last connection was of use.
+    /// `true` if the login succeeded on the current connection and no SEND was rejected. The user then reconnects to
+    /// the same node.
     conn_healthy: bool,
-    /// Counts connections.
+    /// Number of the current connection, starting at 1.
     conn_no: u64,
-    /// When the oldest unanswered SEND or CONNECT of this connection left.
+    /// Start of the wait for the next CONNACK or SENDACK, or `None` if no response is outstanding.
     waiting_since: Option<Instant>,
 }
 
-/// An open connection.
+/// An open client connection and its protocol state.
 struct Connection {
     stream: TcpStream,
     session: Session,
@@ -162,7 +174,7 @@ impl User {
             let host = &self.cluster.hosts[self.host_index];
             let addr = host.tcp_addr(self.rng.below(u64::from(host.shards)) as u8);
             if let Ok(Ok(stream)) = timeout(RESPONSE_TIMEOUT, TcpStream::connect(addr)).await {
-                // How it ended does not matter: all that is unanswered is sent again.
+                // Errors can be ignored: the next connection resends all unacknowledged messages.
                 let _ = self.run_conn(stream).await;
             }
             if !self.conn_healthy {
@@ -173,7 +185,7 @@ impl User {
         }
     }
 
-    /// One connection, to its end.
+    /// Logs in and exchanges messages until the connection ends.
     async fn run_conn(&mut self, stream: TcpStream) -> std::io::Result<()> {
         let mut out = BytesMut::new();
         self.conn_no += 1;
@@ -206,7 +218,7 @@ impl User {
                     if self.is_finished() || self.waiting_since.is_some_and(|at| at.elapsed() > RESPONSE_TIMEOUT) {
                         return Ok(());
                     }
-                    // Some connections just break.
+                    // Occasionally drop the connection, to exercise reconnects.
                     if self.rng.chance(5) {
                         return Ok(());
                     }
@@ -238,7 +250,7 @@ impl User {
         self.waiting_since.get_or_insert_with(Instant::now);
     }
 
-    /// False: the connection is of no more use.
+    /// Handles one session event. Returns `false` if the connection should be closed.
     fn on_event(&mut self, conn: &Connection, event: Event, out: &mut BytesMut) -> bool {
         match event {
             Event::Open { encrypted: true, .. } => self.on_connected(conn, out),
@@ -264,18 +276,19 @@ impl User {
     fn on_send_ack(&mut self, ack: &SendAck) -> bool {
         let chat = &self.cluster.chat;
         if ack.reason != ReasonCode::SUCCESS {
-            // Its node may be cut off from the others.
+            // The node may be partitioned from the others, so choose a node again.
             self.conn_healthy = false;
-            // Not stored, or unknown: said again on the next connection.
+            // The message was not stored, or its outcome is unknown. The next connection resends it.
             chat.refused.fetch_add(1, Ordering::Relaxed);
             return false;
         }
         let seq_and_id = (ack.message_seq, ack.message_id);
         let mut intents = lock(&chat.intents);
         match intents.iter_mut().find(|i| i.from == self.index && i.client_seq == ack.client_seq) {
-            None => {
-                self.cluster.recorder.report_violation(format!("INV-50 u{}: {ack:?} was never asked for", self.index))
-            }
+            None => self
+                .cluster
+                .recorder
+                .report_violation(format!("INV-50 u{}: {ack:?} does not match any SEND", self.index)),
             Some(intent) => match intent.acked.replace(seq_and_id) {
                 Some(previous) if previous != seq_and_id => {
                     let message =
@@ -297,7 +310,7 @@ impl User {
         chat.received.fetch_add(1, Ordering::Relaxed);
         let _ = conn.session.recv_ack(recv, out);
         let intents = lock(&chat.intents);
-        // What is distributed again after a crash goes to all who are there, also to a new connection of the sender.
+        // A redelivery after a crash goes to all open connections, including a newer connection of the sender.
         let is_for_user = |i: &&Intent| i.to == self.index || i.from == self.index && i.first_conn_no < self.conn_no;
         let intent = intents.iter().filter(is_for_user).find(|i| i.msg_no() == *recv.client_msg_no);
         let is_valid = intent.is_some_and(|i| {
@@ -307,7 +320,10 @@ impl User {
                 && i.acked.is_none_or(|seq_and_id| seq_and_id == (recv.message_seq, recv.message_id))
         });
         if !is_valid {
-            self.cluster.recorder.report_violation(format!("INV-17 u{}: {recv:?} for {intent:?}", self.index));
+            self.cluster.recorder.report_violation(format!(
+                "INV-17 u{}: invalid RECV {recv:?}; the matching sent message is {intent:?}",
+                self.index
+            ));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What must hold when the faults are over.
+//! Final checks for generated plans, run after all faults have ended: message integrity, replica convergence and link
+//! recovery.
 
 use super::chat::{Intent, uid};
 use super::cluster::Cluster;
@@ -21,19 +22,20 @@ use wukong_core::store::{Family, Record};
 use wukong_net::inbox::PendingCall;
 use wukong_proto::Text;
 
-/// Everything unanswered is answered within this.
+/// Time limit for each recovery step: acknowledging all messages, reading a channel, and converging the replicas.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Every pair of nodes is linked within this: silence on a broken link, then the longest pause, some more for the
-/// network's own repetitions.
+/// Time limit for all links to come up. It covers the idle timeout of a broken link, the maximum reconnect backoff, and
+/// a margin for network retransmissions.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long links are watched after that.
+/// Time for which the links are observed after they are all up.
 const LINK_OBSERVE_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Each comparison of replicas copies all their logs.
+/// Interval between replica comparisons. It is long because each comparison copies all logs.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 const PAGE_SIZE: i64 = 1_000;
 
-/// Every message gets its SENDACK; then each is in its channel once, where the SENDACK said, also after the power fails.
+/// Waits until every message is acknowledged and then simulates a power loss on each node. Checks that each message is
+/// stored exactly once, with the seq and ID from its SENDACK, and that the replicas converge.
 pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>) {
     cluster.chat.stop_sending.store(true, Ordering::Relaxed);
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
@@ -51,7 +53,7 @@ pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>)
         cluster.restart(node, CrashSurvival::Synced, Duration::ZERO).await;
     }
     for task in user_tasks {
-        // Ends with the connection.
+        // The task exits when its connection closes.
         let _ = task.await;
     }
     let intents = lock(&cluster.chat.intents).clone();
@@ -68,7 +70,7 @@ pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>)
     check_replicas(cluster).await;
 }
 
-/// INV-2: all replicas of a channel come to hold the same log, index rows included.
+/// Checks that all replicas of each channel eventually have the same log and index rows (INV-2).
 async fn check_replicas(cluster: &Cluster) {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
@@ -82,13 +84,16 @@ async fn check_replicas(cluster: &Cluster) {
         });
         let Some(difference) = difference else { return };
         if Instant::now() > deadline {
-            return cluster.recorder.report_violation(format!("INV-2 after {RECOVERY_TIMEOUT:?}: {difference}"));
+            return cluster
+                .recorder
+                .report_violation(format!("INV-2 replicas still differ after {RECOVERY_TIMEOUT:?}: {difference}"));
         }
         sleep(COMPARE_INTERVAL).await;
     }
 }
 
-/// Each channel's log and index rows as (table, key without the node's number for the channel, value without it).
+/// The log and index rows of one channel as `(table, key, value)`. Keys omit the prefix with the channel number, which
+/// differs between nodes. Log rows use table 0.
 type Rows = Vec<(u8, Vec<u8>, Vec<u8>)>;
 
 fn read_channels(disk: &Disk, slots: u16) -> BTreeMap<ChannelKey, Rows> {
@@ -123,7 +128,7 @@ fn check_channel(cluster: &Cluster, (a, b): (usize, usize), intents: &[&Intent],
         |message: String| cluster.recorder.report_violation(format!("{message} in the channel of u{a} and u{b}"));
     for (record, seq) in records.iter().zip(1..) {
         if record.seq != seq {
-            return report_violation(format!("INV-14: seq {} where {seq} should be", record.seq));
+            return report_violation(format!("INV-14: found seq {} instead of {seq}", record.seq));
         }
     }
     let mut last_client_seq: BTreeMap<usize, u32> = BTreeMap::new();
@@ -133,12 +138,16 @@ fn check_channel(cluster: &Cluster, (a, b): (usize, usize), intents: &[&Intent],
             continue;
         };
         if *record.from_uid != uid(intent.from) || record.payload[..] != intent.payload()[..] {
-            report_violation(format!("INV-10: {record:?} is not {intent:?}"));
+            report_violation(format!("INV-10: stored {record:?} does not match sent {intent:?}"));
         }
         let previous = last_client_seq.insert(intent.from, intent.client_seq).unwrap_or(0);
-        // A message that was refused once comes again, later ones may have passed it.
+        // A rejected message is resent later, so newer messages may overtake it. Check the order only if nothing was
+        // rejected.
         if previous >= intent.client_seq && cluster.chat.refused.load(Ordering::Relaxed) == 0 {
-            report_violation(format!("INV-42: {} after message {previous} of its sender", intent.msg_no()));
+            report_violation(format!(
+                "INV-42: {} is stored after message {previous} of the same sender",
+                intent.msg_no()
+            ));
         }
     }
     for intent in intents {
@@ -156,7 +165,7 @@ fn check_channel(cluster: &Cluster, (a, b): (usize, usize), intents: &[&Intent],
     }
 }
 
-/// All messages of a person channel, through the same door as the HTTP API.
+/// Reads all messages between users `a` and `b` with the same shard request that the HTTP API uses.
 async fn read_all_messages(cluster: &Cluster, a: usize, b: usize) -> Result<Vec<Record>, String> {
     let mut records: Vec<Record> = Vec::new();
     let mut attempts = 0;
@@ -180,12 +189,12 @@ async fn read_all_messages(cluster: &Cluster, a: usize, b: usize) -> Result<Vec<
                     return Ok(records);
                 }
             }
-            // Not ready yet, or busy.
+            // The node is not ready or is busy. Retry on the next node.
             None | Some(ApiResponse::Refused(_)) => sleep(POLL_INTERVAL).await,
             Some(other) => return Err(format!("{other:?}")),
         }
     }
-    Err("it cannot be read".to_owned())
+    Err("timed out reading the messages".to_owned())
 }
 
 async fn call_api(cluster: &Cluster, node: usize, request: ApiRequest) -> Option<ApiResponse> {
@@ -197,7 +206,8 @@ async fn call_api(cluster: &Cluster, node: usize, request: ApiRequest) -> Option
     timeout(RECOVERY_TIMEOUT, response_rx).await.ok()?.ok()
 }
 
-/// Every pair of nodes is linked, each with the process that runs, and frames flow.
+/// Checks that every node has a stable link to the current incarnation of every other node, that frames arrive, and
+/// that no link has dropped frames or seen a protocol violation.
 pub async fn check_links(cluster: &Arc<Cluster>) {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     while let Some(missing) = find_missing_link(cluster) {
@@ -212,10 +222,10 @@ pub async fn check_links(cluster: &Arc<Cluster>) {
     sleep(LINK_OBSERVE_TIME).await;
     let after = lock(&cluster.link_stats).frames_arrived;
     if let Some(missing) = find_missing_link(cluster) {
-        cluster.recorder.report_violation(format!("LIVENESS {missing}, although nothing happened"));
+        cluster.recorder.report_violation(format!("LIVENESS {missing}, although no fault was active"));
     }
     if after == before {
-        cluster.recorder.report_violation("LIVENESS no frame arrives");
+        cluster.recorder.report_violation("LIVENESS no frame arrived while all links were up");
     }
     for host in &cluster.hosts {
         let stats = lock(&host.process).as_ref().and_then(|p| p.peers.as_ref().map(|p| p.stats()));
@@ -226,17 +236,20 @@ pub async fn check_links(cluster: &Arc<Cluster>) {
     }
 }
 
-/// The first pair that is not linked, if there is one.
+/// Describes the first missing link, or returns `None` if all links are up.
 fn find_missing_link(cluster: &Cluster) -> Option<String> {
     for host in &cluster.hosts {
-        let Some(process) = lock(&host.process).clone() else { return Some(format!("n{} does not run", host.id)) };
+        let Some(process) = lock(&host.process).clone() else { return Some(format!("n{} is not running", host.id)) };
         let status = process.peers.map_or_else(Vec::new, |p| p.status());
         for other in cluster.hosts.iter().filter(|s| s.id != host.id) {
             let incarnation = other.disk.incarnation.load(Ordering::Relaxed);
             let link_status = status.iter().find(|s| s.node == NodeId(other.id));
             let up = link_status.and_then(|s| s.up);
             if up.is_none_or(|p| p.incarnation.0 != incarnation || p.shards != other.shards) {
-                return Some(format!("n{} has no link to n{}.{incarnation} but {link_status:?}", host.id, other.id));
+                return Some(format!(
+                    "n{} has no link to n{}.{incarnation} (link status: {link_status:?})",
+                    host.id, other.id
+                ));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Many seeds over a few threads, some of them twice; and scenarios of `sim`.
+//! Command line of `sim-runtime`: runs generated plans or `sim` scenarios on several threads, and repeats some runs to
+//! check that they are deterministic.
 
 use super::cluster::{Outcome, run_plan};
 use super::compare::{self, CompareArgs};
@@ -14,13 +15,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 use wukong_check::scenario::plan::generate_on;
 
-/// A sign of life after so many seeds.
+/// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 200;
 
-/// Of a hundred seeds so many run twice, and both runs must have one trace.
+/// Percentage of seeds that run twice. Both runs must produce the same trace hash.
 const RUN_TWICE_PERCENT: u64 = 5;
 
-/// The production shell in simulated worlds: sockets, reactors, links between nodes, a disk that crashes
+/// Runs the production runtime (sockets, reactors, links between nodes) in a deterministic simulation with crashing
+/// disks
 #[derive(Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -32,48 +34,57 @@ struct Cli {
 
 #[derive(Args)]
 struct SweepArgs {
+    /// Number of seeds to run
     #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
     seeds: u64,
+    /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// One seed, with its plan and every event
+    /// Run only this seed, and print its plan and every event
     #[arg(long)]
     print: Option<u64>,
 }
 
 #[derive(Args)]
 struct RunArgs {
+    /// Scenario files to run
     files: Vec<PathBuf>,
+    /// Number of scenarios to generate from seeds
     #[arg(long, default_value_t = 0)]
     seeds: u64,
+    /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Inputs of those from seeds, at least
+    /// Minimum number of shard inputs in each generated scenario
     #[arg(long, default_value_t = 3_000)]
     events: u64,
-    /// Of so many nodes each
+    /// Number of nodes in each generated scenario
     #[arg(long, default_value_t = 3)]
     nodes: u8,
+    /// Number of scenarios to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Print every event
+    /// Print every event (runs one scenario at a time)
     #[arg(long)]
     print: bool,
-    /// Print what was seen
+    /// Print all coverage counters of the generated scenarios
     #[arg(long)]
     all: bool,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Plays scenarios of `sim`: files, each twice, and those that it draws from seeds
+    /// Run `sim` scenarios, from files (each runs twice) or generated from seeds
     Run(RunArgs),
-    /// Plays scripts without faults in worlds of `sim` and in those of `sim-runtime`: clients must see the same
+    /// Run fault-free scripted scenarios in both `sim` and `sim-runtime`, and check that clients observe the same
+    /// results
     Compare(CompareArgs),
 }
 
+/// Parses the command line and runs the command. Returns a failure code if any run fails.
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let passed = match cli.command {
@@ -98,11 +109,12 @@ fn run_sweep_command(args: &SweepArgs) -> bool {
     result.failed_seeds.is_empty()
 }
 
-/// Runs a plan in a simulation of its own. A panic in it is a violation.
+/// Runs `plan` in a new madsim runtime. A panic is reported as a violation. With `print`, prints every event.
 #[must_use]
 pub fn run(plan: Plan, print: bool) -> Outcome {
     let seed = plan.seed;
-    // A fresh thread: std seeds the hash maps of a thread once, and within the simulation from its seed.
+    // Use a new thread: std seeds the hash maps once per thread, and inside madsim that seed derives from the
+    // simulation seed.
     let handle = thread::spawn(move || {
         let runtime = Runtime::with_seed_and_config(seed, Config::default());
         runtime.block_on(run_plan(plan, print))
@@ -114,28 +126,35 @@ pub fn run(plan: Plan, print: bool) -> Outcome {
     })
 }
 
-/// Runs a plan twice; that the traces differ is a violation.
+/// Runs `plan` twice and returns the first outcome, with an additional violation if the two traces differ.
 #[must_use]
 pub fn run_twice(plan: &Plan) -> Outcome {
     let mut outcome = run(plan.clone(), false);
     let second = run(plan.clone(), false);
     if (second.trace_hash, second.events) != (outcome.trace_hash, outcome.events) {
-        let message = format!("TRACE two runs differ: {:016x} and {:016x}", outcome.trace_hash, second.trace_hash);
+        let message = format!(
+            "TRACE two runs of the same plan have different trace hashes: {:016x} and {:016x}",
+            outcome.trace_hash, second.trace_hash
+        );
         outcome.violations.push(message);
     }
     outcome
 }
 
-/// What a batch came to.
+/// Aggregated results of a range of seeds.
 #[derive(Debug, Default)]
 pub struct SweepResult {
+    /// Number of seeds that were run.
     pub seeds: u64,
+    /// Number of seeds that were run twice to check determinism.
     pub repeated_seeds: u64,
+    /// Seeds with at least one violation.
     pub failed_seeds: Vec<u64>,
+    /// The summed counters and the violations of all runs.
     pub sum: Outcome,
 }
 
-/// Runs seeds `from..from + seeds`, and says each violation at once.
+/// Runs the generated plans of seeds `from..from + seeds` on `jobs` threads. Prints violations as they are found.
 #[must_use]
 pub fn sweep(from: u64, seeds: u64, jobs: usize) -> SweepResult {
     let mut result = SweepResult::default();
@@ -144,7 +163,7 @@ pub fn sweep(from: u64, seeds: u64, jobs: usize) -> SweepResult {
     run_seeds(from..from + seeds, jobs, run_one, |seed, outcome| {
         if !outcome.violations.is_empty() {
             print_violations(&format!("seed {seed}"), &outcome);
-            println!("  again, with every event: sim-runtime --print {seed}");
+            println!("  to replay with every event: sim-runtime --print {seed}");
         }
         result.add(seed, outcome);
         if result.seeds.is_multiple_of(PROGRESS_INTERVAL) {
@@ -159,26 +178,26 @@ const fn should_run_twice(seed: u64) -> bool {
     seed % 100 < RUN_TWICE_PERCENT
 }
 
-/// The first violations.
+/// Prints the first five violations of `outcome`, each truncated to 600 characters.
 pub(super) fn print_violations(label: &str, outcome: &Outcome) {
     for violation in outcome.violations.iter().take(5) {
         println!("FAILED {label}: {}", violation.chars().take(600).collect::<String>());
     }
 }
 
-/// Plays the scenario of a file twice.
+/// Runs the scenario in `file` twice, as [`run_twice`] does.
 ///
 /// # Errors
-/// It cannot be read.
+/// Returns a message if the file cannot be read or parsed.
 pub fn run_scenario_file(file: &Path) -> Result<Outcome, String> {
     Ok(run_twice(&Plan::from_scenario(load(file)?)))
 }
 
 fn run_scenarios(args: &RunArgs) -> bool {
     if args.files.is_empty() && args.seeds == 0 {
-        return report_error("name scenario files, or --seeds");
+        return report_error("nothing to run: pass scenario files or --seeds");
     }
-    // One at a time, or the events of several would mix.
+    // When printing, run one scenario at a time so that the events do not interleave.
     let jobs = if args.print { 1 } else { args.jobs };
     run_scenario_files(args, jobs) & run_generated_scenarios(args, jobs)
 }
@@ -200,7 +219,7 @@ fn run_scenario_files(args: &RunArgs, jobs: usize) -> bool {
             Ok(outcome) => {
                 passed = false;
                 print_violations(&name, &outcome);
-                println!("  again, with every event: sim-runtime run --print {name}");
+                println!("  to replay with every event: sim-runtime run --print {name}");
             }
         }
         true
@@ -230,7 +249,7 @@ fn run_generated_scenarios(args: &RunArgs, jobs: usize) -> bool {
         let (failed, elapsed_secs) = (failed_seeds.len(), started.elapsed().as_secs_f64());
         let summary = sum.scenario_summary();
         println!(
-            "{seeds} scenarios from seeds ({repeated_seeds} of them twice), {failed} failed, {elapsed_secs:.1} s: {summary}"
+            "{seeds} generated scenarios ({repeated_seeds} run twice), {failed} failed, {elapsed_secs:.1} s: {summary}"
         );
     }
     if args.all {
@@ -254,7 +273,7 @@ impl Outcome {
 
     fn scenario_summary(&self) -> String {
         format!(
-            "{} events, {} acked, {} judged, {} starts, {} truncations, simulated {} s",
+            "{} events, {} acked, {} checks, {} process starts, {} log truncations, {} s simulated",
             self.events,
             self.acked,
             self.checks,
@@ -278,9 +297,9 @@ impl SweepResult {
     fn summary(&self, elapsed: Duration) -> String {
         let Outcome { events, simulated, violations, link_stats, starts, acked, received, .. } = &self.sum;
         format!(
-            "{} seeds ({} of them twice), {:.2} simulated hours, {events} events, {} violations in {} seeds, {:.1} s\n  \
-             {starts} starts of processes, {acked} messages acked, {received} received\n  \
-             links: {} up, {} down, {} frames sent, {} arrived, {} for an earlier process",
+            "{} seeds ({} run twice), {:.2} simulated hours, {events} events, {} violations in {} seeds, {:.1} s\n  \
+             {starts} process starts, {acked} messages acked, {received} received\n  \
+             links: {} up, {} down, {} frames sent, {} arrived, {} addressed to an earlier incarnation",
             self.seeds,
             self.repeated_seeds,
             simulated.as_secs_f64() / 3_600.0,

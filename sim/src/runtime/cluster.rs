@@ -1,4 +1,4 @@
-//! One run: nodes on simulated machines, faults, clients, and what must hold in the end.
+//! Executes one plan: creates the simulated hosts, starts the clients, injects the faults and runs the final checks.
 
 use super::bridge::{self, Bridge};
 use super::chat::ChatState;
@@ -19,41 +19,57 @@ use tokio::time::{sleep, sleep_until, timeout};
 use wukong_check::external::ExternalView;
 use wukong_net::inbox::Control;
 
-/// A graceful stop may take this long.
+/// Maximum time to wait for a graceful shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
-/// Between the end of a process and the next start, at least.
+/// Minimum delay between the exit of a process and its restart.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(5);
 
-/// Everything of a run that no crash takes away.
+/// State of one run that survives process crashes.
 pub struct Cluster {
+    /// The plan that is being executed.
     pub plan: Plan,
+    /// Collects the trace hash and the violations.
     pub recorder: Arc<TraceRecorder>,
+    /// One host per node, by node index.
     pub hosts: Vec<Host>,
+    /// Counters shared by all link testers.
     pub link_stats: Arc<Mutex<LinkStats>>,
+    /// State of the chat workload. Unused when a scenario or the link testers run.
     pub chat: ChatState,
-    /// Of a scenario.
+    /// Access to the scenario's `World`, or `None` if the plan has no scenario.
     pub bridge: Option<Arc<Bridge>>,
+    /// The madsim ID of each host, by node index. Set once the hosts are created.
     madsim_ids: OnceLock<Vec<MadsimNodeId>>,
 }
 
-/// What a run came to.
+/// Result of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
+    /// Hash of all recorded events. Two runs of the same plan must have the same hash.
     pub trace_hash: u64,
+    /// Number of recorded events.
     pub events: u64,
+    /// Simulated duration of the run.
     pub simulated: Duration,
+    /// Descriptions of the violations. Empty if the run passed.
     pub violations: Vec<String>,
+    /// Counters of the link testers. All zero in runs with real shards.
     pub link_stats: LinkStats,
+    /// Number of process starts on all nodes.
     pub starts: u64,
+    /// Number of messages with a successful SENDACK.
     pub acked: u64,
+    /// Number of messages that clients received.
     pub received: u64,
-    /// Of a scenario.
+    /// Number of checks that the oracles made. Zero without a scenario.
     pub checks: u64,
+    /// Coverage counters. Empty without a scenario.
     pub coverage: Coverage,
+    /// The behavior that clients observed, for comparison with `sim`. Empty without a scenario.
     pub external: ExternalView,
 }
 
-/// Runs a plan. Must be called in a simulation of its own.
+/// Runs `plan` to completion. Must be called in a dedicated madsim runtime. With `print`, prints every event.
 pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
     let (low, high) = plan.latency_us;
     NetSim::current().update_config(|c| c.send_latency = Duration::from_micros(low)..Duration::from_micros(high));
@@ -74,7 +90,7 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
         Handle::current().create_node().name(format!("n{}", host.id)).ip(host.ip()).init(init).build().id()
     };
     let madsim_ids = (0..cluster.hosts.len()).map(create_host).collect();
-    cluster.madsim_ids.set(madsim_ids).expect("set once");
+    cluster.madsim_ids.set(madsim_ids).expect("madsim IDs are set only once");
     if let Some(bridge) = &cluster.bridge {
         return bridge::run_scenario(cluster.clone(), bridge.clone()).await;
     }
@@ -89,7 +105,7 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
     }
     sleep_until(started + cluster.plan.active_duration).await;
     for task in fault_tasks {
-        task.await.expect("an episode ends");
+        task.await.expect("fault task panicked");
     }
     cluster.recorder.record_message(format_args!("faults end"));
     match user_tasks {
@@ -100,7 +116,7 @@ pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
 }
 
 impl Cluster {
-    /// Ends the record.
+    /// Stops recording and returns the outcome, without the fields that only a scenario fills.
     #[must_use]
     pub fn finish(&self) -> Outcome {
         let simulated = self.recorder.elapsed();
@@ -111,10 +127,12 @@ impl Cluster {
         Outcome { trace_hash, events, simulated, violations, link_stats, starts, acked, received, ..Outcome::default() }
     }
 
+    /// Returns the madsim ID of the host with index `node`.
     pub fn madsim_id(&self, node: usize) -> MadsimNodeId {
-        self.madsim_ids.get().expect("the machines are there")[node]
+        self.madsim_ids.get().expect("hosts have been created")[node]
     }
 
+    /// Injects a fault and ends it after `duration`.
     async fn run_fault(&self, kind: FaultKind, duration: Duration) {
         self.recorder.record_message(format_args!("fault {kind:?} for {duration:?}"));
         let (handle, net) = (Handle::current(), NetSim::current());
@@ -149,7 +167,8 @@ impl Cluster {
         self.recorder.record_message(format_args!("end of {kind:?}"));
     }
 
-    /// Kills the process and starts the next one; in between the disk forgets. While a node is down, others leave it so.
+    /// Kills the process of `node`, discards the disk writes that `keep` does not preserve, and starts a new process
+    /// after `downtime`. Does nothing if the node is already down.
     pub async fn restart(&self, node: usize, keep: CrashSurvival, downtime: Duration) {
         let host = &self.hosts[node];
         let Some(process) = lock(&host.process).take() else { return };
@@ -164,20 +183,21 @@ impl Cluster {
         Handle::current().restart(self.madsim_id(node));
     }
 
-    /// The same to every shard of a node.
+    /// Sends a control message to every shard of `node`. Does nothing if the node is down.
     pub fn send_control(&self, node: usize, make_control: impl Fn() -> Control) {
         if let Some(process) = &*lock(&self.hosts[node].process) {
             process.inboxes.iter().for_each(|inbox| inbox.push_control(make_control()));
         }
     }
 
-    /// As `wukongim` stops.
+    /// Shuts down `node` gracefully, as the `wukongim` binary does, and waits at most `SHUTDOWN_TIMEOUT` for its shards
+    /// to stop.
     async fn shutdown(&self, node: usize) {
         let Some(process) = lock(&self.hosts[node].process).clone() else { return };
         self.send_control(node, || Control::Shutdown);
         let all_stopped = async {
             for mut state in process.states {
-                // A reactor that is gone has stopped too.
+                // An error means that the reactor has exited, which also counts as stopped.
                 let _ = state.wait_for(|s| s.stopped).await;
             }
         };

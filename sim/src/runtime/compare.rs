@@ -1,5 +1,7 @@
-//! `sim` is the reference: the same scripts without faults give the same history outside, whoever runs the shards. A difference
-//! is a bug of the shell.
+//! Differential test of the runtime (`sim-runtime compare`).
+//!
+//! A fault-free scripted scenario must produce the same externally visible history in `sim` and in `sim-runtime`. Both
+//! run the same core, so a difference indicates a bug in the runtime.
 
 use super::cli::run;
 use super::plan::Plan;
@@ -16,31 +18,35 @@ use wukong_core::Shard;
 
 const SIMULATOR_NAMES: [&str; 2] = ["sim", "sim-runtime"];
 
+/// Arguments of `sim-runtime compare`.
 #[derive(Args)]
 pub struct CompareArgs {
+    /// Number of seeds to compare
     #[arg(long, value_parser = parse_seed_count, default_value_t = 50)]
     seeds: u64,
+    /// First seed
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Instead of seeds: a scenario with scripts; its faults are left out
+    /// Scripted scenario to compare instead of generated ones (its faults are ignored)
     file: Option<PathBuf>,
-    /// Print the scenario of the first seed
+    /// Print the scenario of the first seed and exit
     #[arg(long)]
     text: bool,
 }
 
-/// What a comparison came to: how many facts agree, or what differs.
+/// The number of history entries that match, or a description of the first difference or failure.
 pub type CompareResult = Result<u64, String>;
 
-/// True when nothing differs.
+/// Runs `sim-runtime compare`. Returns `true` if no run fails or differs.
 #[must_use]
 pub fn main(args: &CompareArgs) -> bool {
     if let Some(file) = &args.file {
         return match load(file).and_then(|sc| compare(&Scenario { faults: Vec::new(), ..sc }, |_| {})) {
             Ok(entries) => {
-                println!("{}: {entries} facts agree", file.display());
+                println!("{}: {entries} history entries match", file.display());
                 true
             }
             Err(e) => report_error(&format!("{}: {e}", file.display())),
@@ -61,31 +67,32 @@ pub fn main(args: &CompareArgs) -> bool {
                 Err(reason) => {
                     failed += 1;
                     let reason: String = reason.chars().take(600).collect();
-                    println!(
-                        "DIFFERENT seed {seed}: {reason}\n  sim-runtime compare --from {seed} --text prints its scenario"
-                    );
+                    println!("DIFFERENT seed {seed}: {reason}\n  scenario: sim-runtime compare --from {seed} --text");
                 }
             }
             true
         },
     );
-    println!("{} seeds in both kinds of world: {entries} facts agree, {failed} seeds differ", args.seeds);
+    println!("{} seeds compared: {entries} history entries match, {failed} seeds differ", args.seeds);
     failed == 0
 }
 
-/// Plays a scenario in both kinds of world; `change` may plant something in that of `sim-runtime`.
+/// Runs `scenario` in both simulators and compares the results that clients observe.
+///
+/// `adjust_plan` can modify the `sim-runtime` plan, for example to enable a mutant.
 ///
 /// # Errors
-/// One of the runs failed, or they differ: the first difference.
+/// Returns a description if the scenario has no scripted users, if either run has a violation, or if the results
+/// differ.
 pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> CompareResult {
     if scenario.populations.iter().all(|p| p.scripted_sends == 0) {
-        return Err("its users have no scripts: `scripted_sends` is 0".into());
+        return Err("the scenario has no scripted users: set `scripted_sends` above 0".into());
     }
     let sim_outcome = run_catching_panics::<Shard>(scenario, RunOptions::default());
     let mut plan = Plan::from_scenario(scenario.clone());
     adjust_plan(&mut plan);
     let runtime_outcome = run(plan, false);
-    // What differs says more than what a run missed later on.
+    // The difference is listed before a `sim-runtime` violation, because it is usually closer to the cause.
     let difference = ExternalView::first_difference(&sim_outcome.external, &runtime_outcome.external, SIMULATOR_NAMES);
     if let Some(v) = sim_outcome.violations.first() {
         return Err(format!("sim failed: {v}"));

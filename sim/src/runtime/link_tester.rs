@@ -1,7 +1,10 @@
-//! A machine that talks to its peers and nothing else: it counts what it sends on each stream, and judges what arrives.
+//! A state machine that replaces the shard in order to test the links between nodes.
 //!
-//! It stands for the shard as long as links are what is tested: within one link nothing is lost, doubled or out of
-//! order; up and down come in pairs; incarnations never go back.
+//! It sends numbered frames on every stream and checks these properties:
+//!
+//! - Within one link, no frame is lost, duplicated or reordered.
+//! - `PeerUp` and `PeerDown` alternate for each peer.
+//! - The incarnation of a peer never decreases.
 
 use super::recorder::{ShardLocation, TraceRecorder};
 use super::store::lock;
@@ -15,22 +18,28 @@ use wukong_core::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Input, Output};
 
-/// ms between two rounds of frames.
+/// Minimum and maximum time between two rounds of frames, in milliseconds.
 const SEND_INTERVAL_MS: (u64, u64) = (2, 60);
+/// Size of a test frame without its padding: the routing header, two incarnations and a sequence number.
 const HEADER_BYTES: usize = 4 + 3 * 8;
 
-/// What all counters of a run did together.
+/// Counters summed over all link testers of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkStats {
+    /// Number of `PeerUp` inputs.
     pub ups: u64,
+    /// Number of `PeerDown` inputs.
     pub downs: u64,
+    /// Number of frames sent.
     pub frames_sent: u64,
+    /// Number of frames received.
     pub frames_arrived: u64,
-    /// Frames that the sender meant for an earlier process here.
+    /// Number of received frames that were addressed to an earlier incarnation of the receiver.
     pub stale_frames: u64,
 }
 
 impl LinkStats {
+    /// Adds the counters of `other` to `self`.
     pub fn merge(&mut self, other: &Self) {
         self.ups += other.ups;
         self.downs += other.downs;
@@ -40,12 +49,14 @@ impl LinkStats {
     }
 }
 
+/// Receive state of a link that is up.
 struct Link {
     process: PeerProcess,
-    /// Next number by class and sending shard.
+    /// Next expected sequence number, by link class and sending shard.
     expected: BTreeMap<(LinkClass, u8), u64>,
 }
 
+/// Sends numbered frames to all connected peers and checks the frames and link events that it receives.
 pub struct LinkTester {
     location: ShardLocation,
     recorder: Arc<TraceRecorder>,
@@ -53,15 +64,17 @@ pub struct LinkTester {
     rng: Rng,
     links: BTreeMap<NodeId, Link>,
     newest_incarnations: BTreeMap<StoreId, Incarnation>,
-    /// Numbers given so far, by node, class and receiving shard.
+    /// Next sequence number to send, by node, link class and receiving shard.
     next_seqs: BTreeMap<(NodeId, LinkClass, u8), u64>,
     next_send_at: Instant,
     outputs: VecDeque<Output>,
-    /// The planted bug.
+    /// Enables the mutant `RuntimeMutant::OutOfOrder`.
     swap_frames: bool,
 }
 
 impl LinkTester {
+    /// Creates a tester for the shard at `location`. With `swap_frames`, it reorders frames on purpose, to test the
+    /// checks.
     #[must_use]
     pub fn new(
         location: ShardLocation,
@@ -95,7 +108,7 @@ impl LinkTester {
         if process.incarnation < *newest {
             let newest = *newest;
             self.report_violation(format_args!(
-                "start {} of node {} after {newest}",
+                "incarnation {} of node {} came up after the newer incarnation {newest}",
                 process.incarnation, process.node
             ));
         } else {
@@ -103,7 +116,7 @@ impl LinkTester {
         }
         let link = Link { process, expected: BTreeMap::new() };
         if self.links.insert(process.node, link).is_some() {
-            self.report_violation(format_args!("node {} is up twice", process.node));
+            self.report_violation(format_args!("second PeerUp for node {} without a PeerDown", process.node));
         }
     }
 
@@ -111,8 +124,11 @@ impl LinkTester {
         lock(&self.link_stats).downs += 1;
         match self.links.remove(&node) {
             Some(link) if link.process.incarnation == incarnation => {}
-            Some(link) => self.report_violation(format_args!("down {node}.{incarnation}, up was {:?}", link.process)),
-            None => self.report_violation(format_args!("down {node}.{incarnation} without up")),
+            Some(link) => self.report_violation(format_args!(
+                "PeerDown for {node}.{incarnation}, but the link is to {:?}",
+                link.process
+            )),
+            None => self.report_violation(format_args!("PeerDown for {node}.{incarnation} without a PeerUp")),
         }
     }
 
@@ -120,30 +136,35 @@ impl LinkTester {
         lock(&self.link_stats).frames_arrived += 1;
         let local = self.location;
         let Some(link) = self.links.get_mut(&node).filter(|l| l.process.incarnation == incarnation) else {
-            return self.report_violation(format_args!("a frame of {node}.{incarnation} without a link"));
+            return self
+                .report_violation(format_args!("received a frame from {node}.{incarnation}, which has no link"));
         };
         let (class, to, from) = (LinkClass::from_u8(frame[1]), frame[2], frame[3]);
         frame.advance(4);
         let (sender_incarnation, receiver_incarnation, seq) = (frame.get_u64(), frame.get_u64(), frame.get_u64());
         let Some(class) = class.filter(|_| to == local.shard.0) else {
-            return self.report_violation(format_args!("a frame for shard {to}"));
+            return self
+                .report_violation(format_args!("received a frame with an invalid class or the wrong shard ({to})"));
         };
         let expected = link.expected.insert((class, from), seq + 1);
         if sender_incarnation != incarnation.0 {
             return self.report_violation(format_args!(
-                "a frame of start {sender_incarnation} of node {node} on the link of {incarnation}"
+                "received a frame from incarnation {sender_incarnation} of node {node} on the link to {incarnation}"
             ));
         }
         if receiver_incarnation > local.incarnation {
-            return self.report_violation(format_args!("a frame for start {receiver_incarnation}"));
+            return self
+                .report_violation(format_args!("received a frame for future incarnation {receiver_incarnation}"));
         }
         lock(&self.link_stats).stale_frames += u64::from(receiver_incarnation < local.incarnation);
         if let Some(expected) = expected.filter(|e| *e != seq) {
-            self.report_violation(format_args!("{class:?} {seq} of {node}/{from} instead of {expected}"));
+            self.report_violation(format_args!(
+                "received {class:?} frame {seq} from {node}/{from} instead of {expected}"
+            ));
         }
     }
 
-    /// Some frames for each shard of each linked node.
+    /// Sends a random number of frames of each class to each shard of each connected peer.
     fn send_frames(&mut self, now: Now) {
         let targets: Vec<PeerProcess> = self.links.values().map(|l| l.process).collect();
         for peer in targets {

@@ -1,4 +1,5 @@
-//! The production runtime in simulated worlds: `make sim-runtime SEEDS=100`.
+//! The `sim-runtime` binary, which runs the production runtime in a deterministic simulation. Run it with
+//! `make sim-runtime SEEDS=100`.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -10,6 +11,6 @@ fn main() -> ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> ExitCode {
-    eprintln!("sim-runtime needs the simulated executor: `make sim-runtime SEEDS=100` builds it with --cfg madsim.");
+    eprintln!("sim-runtime was built without --cfg madsim. Build and run it with `make sim-runtime SEEDS=100`.");
     ExitCode::FAILURE
 }

@@ -1,6 +1,8 @@
-//! The production runtime (reactor, inboxes, links between nodes) under the madsim executor, over the simulator's disk.
+//! Runs the production runtime (reactors, inboxes, links between nodes) on the madsim executor, with the simulator's
+//! disk.
 //!
-//! Compiled with `--cfg madsim` only. docs/internals/simulation.md says how to run it and what it can see.
+//! This module is compiled only with `--cfg madsim`. See docs/internals/simulation.md for how to run it and what it can
+//! detect.
 
 mod bridge;
 mod chat;

@@ -1,4 +1,5 @@
-//! A node of the world: what outlives its processes, and how a process of it starts.
+//! Simulated hosts and process startup: connects the production reactors and peer links to the simulated disk and
+//! network.
 
 use super::bridge::DiskHandle;
 use super::cluster::Cluster;
@@ -31,44 +32,53 @@ const WEBSOCKET_PORT: u16 = 5200;
 const PEER_PORT: u16 = 11110;
 const SOCKETS_MAX: usize = 1_000;
 
-/// A machine of the world, with its disk.
+/// The simulated host of one node. It outlives the processes that run on it.
 pub struct Host {
-    /// Counts from 1.
+    /// Node ID, starting at 1.
     pub id: u16,
+    /// Number of shards that each process runs.
     pub shards: u8,
+    /// The host's disk. In a scenario, `World` holds the disk contents and only the incarnation is used here.
     pub disk: Arc<HostDisk>,
-    /// Of the process that runs.
+    /// The running process, or `None` while the node is down.
     pub process: Mutex<Option<Process>>,
 }
 
-/// Hands on a running process.
+/// Handles to a running process.
 #[derive(Clone)]
 pub struct Process {
+    /// Number of this process among the starts of its node, starting at 1.
     pub incarnation: u64,
+    /// The inbox of each shard.
     pub inboxes: Vec<Arc<Inbox>>,
+    /// The lifecycle state of each shard.
     pub states: Vec<watch::Receiver<LifecycleState>>,
+    /// The links to the other nodes, or `None` on a standalone node.
     pub peers: Option<Peers>,
 }
 
 impl Host {
+    /// Creates a host with an empty disk and no running process.
     #[must_use]
     pub fn new(id: u16, shards: u8) -> Self {
         Self { id, shards, disk: Arc::default(), process: Mutex::default() }
     }
 
+    /// Returns the host's IP address, `10.0.0.<id>`.
     #[must_use]
     pub fn ip(&self) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 0, 0, self.id as u8))
     }
 
-    /// Where clients of a shard connect: the simulated listener cannot be shared.
+    /// Returns the client address of `shard`. Each shard has its own port, because a madsim listener cannot be shared.
     #[must_use]
     pub fn tcp_addr(&self, shard: u8) -> SocketAddr {
         (self.ip(), TCP_PORT + u16::from(shard)).into()
     }
 }
 
-/// A process: starts, and never ends of itself.
+/// Main task of a process on the host with this index. Starts the storage task, the peer links and one reactor per
+/// shard, then runs until the process is killed.
 pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
     let host = &cluster.hosts[index];
     let incarnation = match &cluster.bridge {
@@ -117,7 +127,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
             tls_ports: Vec::new(),
             sockets_max: SOCKETS_MAX,
             origins: Arc::default(),
-            // Clients connect without one.
+            // Clients connect directly, so no proxy is trusted.
             proxies: Arc::new(TrustedProxies(Some(Vec::new()))),
             refusal_log: Arc::default(),
             keepalive_interval: wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL,
@@ -134,7 +144,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
                     None => cluster.shard_config(index, shard),
                 };
                 let boot = BootInfo { store: cluster.replica(index).store, incarnation: Incarnation(incarnation) };
-                let machine = Shard::new(config, boot, seed, clock.now()).expect("the configuration is possible");
+                let machine = Shard::new(config, boot, seed, clock.now()).expect("shard configuration is valid");
                 match cluster.bridge.clone() {
                     Some(bridge) => {
                         let machine =
@@ -169,7 +179,7 @@ fn spawn_reactor<M: StateMachine, S: Store>(
 }
 
 impl Cluster {
-    /// The replica that a node is, counted from 0.
+    /// Returns the node ID and store ID of the node with index `node`, which starts at 0.
     #[must_use]
     pub fn replica(&self, node: usize) -> Replica {
         match &self.bridge {
@@ -191,8 +201,10 @@ impl Cluster {
     }
 }
 
-/// What a shard does that must make no further promise. In a scenario the disk may have failed: the process ends, and is
-/// started again.
+/// Returns the callback for a shard that halts after a storage failure.
+///
+/// A scenario can inject disk failures, so there the process exits and is restarted. In a generated plan, a halt is a
+/// violation.
 fn halt_callback(cluster: &Arc<Cluster>, index: usize) -> HaltCallback {
     let cluster = cluster.clone();
     Arc::new(move |shard, fault| match &cluster.bridge {

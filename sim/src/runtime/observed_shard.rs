@@ -1,4 +1,5 @@
-//! A shard whose node belongs to a [`Bridge`]: the world judges what leaves it at the instant it leaves, and says when it dies.
+//! Wraps a real shard during a scenario, so that `World` sees each input and output at the moment it occurs and can
+//! crash the process between any two outputs.
 
 use super::bridge::Bridge;
 use super::plan::RuntimeMutant;
@@ -14,26 +15,31 @@ use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{Input, Output, Shard};
 use wukong_proto::{Frame, ReasonCode, SendAck, decode_one, encode_send_ack};
 
-/// A planted bug strikes one of so many writes.
+/// A mutant affects one in this many eligible writes.
 const MUTATE_ONE_IN: u64 = 10;
 
+/// A shard that reports its inputs and outputs to a `Bridge`.
 pub struct ObservedShard {
     shard: Shard,
     bridge: Arc<Bridge>,
     node: usize,
     incarnation: u64,
     shard_id: ShardId,
-    /// Where a connection comes from, and which one of the world's it is.
+    /// Client address of each open connection.
     addresses: BTreeMap<ConnId, SocketAddr>,
+    /// Index in `World` of each connection that has been identified.
     conns: BTreeMap<ConnId, ConnIx>,
-    /// What was handed out last is carried out by now.
+    /// The output most recently returned to the reactor. The reactor has executed it by the time of its next call.
     last_output: Option<Output>,
+    /// `true` once `World` has killed this process.
     dead: bool,
     mutant: Option<RuntimeMutant>,
+    /// Number of writes so far that the mutant could have affected.
     eligible_writes: u64,
 }
 
 impl ObservedShard {
+    /// Wraps `shard`, which runs in process `incarnation` of the node with index `node`.
     #[must_use]
     pub fn new(
         shard: Shard,
@@ -58,7 +64,8 @@ impl ObservedShard {
         }
     }
 
-    /// Nothing happens any more to a process that died, or in it.
+    /// Reports the last output as executed, which may trigger a crash, and returns `true` if the process is dead. A
+    /// dead process accepts no input and produces no output.
     fn check_dead(&mut self) -> bool {
         let (n, incarnation, last_output) = (self.node, self.incarnation, self.last_output.take());
         self.dead = self.dead
@@ -80,7 +87,9 @@ impl ObservedShard {
         Some(conn)
     }
 
-    /// A connection that has said nothing, from an address that its client has given up, may be a spare one of `Bridge::connect_and_relay`.
+    /// Returns `true` if the connection can be attributed to a client. A connection that has sent no data, from an
+    /// address whose client connection is closed, may be one of the duplicates that `Bridge::connect_and_relay`
+    /// discards.
     fn is_known(&self, conn_id: ConnId) -> bool {
         self.conns.contains_key(&conn_id)
             || self.addresses.get(&conn_id).is_some_and(|peer| self.bridge.is_conn_open(*peer))
@@ -90,7 +99,7 @@ impl ObservedShard {
         if let Input::ConnOpened { conn: conn_id, peer, .. } = input {
             self.addresses.insert(*conn_id, *peer);
         }
-        // Who has said nothing yet is not known.
+        // An input identifies its connection only once the connection has sent data (see `is_known`).
         let has_data = matches!(input, Input::ConnReceived { .. });
         let conn =
             conn_of(input).and_then(|c| if has_data { self.resolve_conn(c) } else { self.conns.get(&c).copied() });
@@ -111,13 +120,13 @@ impl ObservedShard {
         self.bridge.with_world(|w| w.on_runtime_output(self.node, conn, output));
     }
 
-    /// The version of the protocol that a client speaks; none for JSON-RPC.
+    /// Returns the client's binary protocol version, or `None` for a JSON-RPC client or an unknown connection.
     fn protocol_version(&mut self, conn_id: ConnId) -> Option<u8> {
         let conn = self.resolve_conn(conn_id)? as usize;
         self.bridge.with_world(|w| (!w.conns[conn].json).then_some(w.conns[conn].version.min(6)))
     }
 
-    /// Whether a planted bug strikes here.
+    /// Returns `true` if the mutant should affect this output.
     fn should_mutate(&mut self, output: &Output) -> bool {
         let Output::Write { conn: conn_id, frames } = output else { return false };
         let version = self.protocol_version(*conn_id);
@@ -133,7 +142,7 @@ impl ObservedShard {
     }
 }
 
-/// Refuses what these frames say is stored.
+/// Replaces every SENDACK in `output` with a `SYSTEM_ERROR` SENDACK.
 fn turn_acks_into_refusals(output: &mut Output, version: u8) {
     let Output::Write { frames, .. } = output else { return };
     for frame in frames {

@@ -1,86 +1,125 @@
-//! What a run is made of, drawn from its seed.
+//! The plan of a `sim-runtime` run: cluster shape, workload and faults, generated from a seed or derived from a
+//! scenario.
 
 use std::time::Duration;
 use wukong_check::clock::US;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::{Scenario, Size};
 
-/// What the nodes run.
+/// The state machine that the reactors run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MachineKind {
-    /// `wukong_core::Shard`, with clients that chat.
+    /// The real `wukong_core::Shard`, with chat clients.
     Shard,
-    /// [`Counter`](super::counter::Counter): links only.
+    /// `LinkTester`, which tests only the links between nodes.
     LinkTester,
 }
 
-/// What a crash leaves of the batch that is not synced.
+/// Selects which disk writes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashSurvival {
+    /// Only synced writes survive, as after a power loss.
     Synced,
+    /// All writes survive, as after a process crash.
     All,
 }
 
-/// A planted bug, which the checks must notice.
+/// A deliberate bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuntimeMutant {
-    /// The storage completes what is written and not synced.
+    /// The storage task completes persists before they are synced.
     CompleteBeforeSync,
-    /// A counter sends the second of two frames first.
+    /// A link tester swaps two consecutive frames.
     OutOfOrder,
-    /// In a scenario: now and then the shell loses what a shard writes to a client.
+    /// The runtime occasionally drops a write from a shard to a client. Scenarios only.
     LoseWrite,
-    /// In a scenario: now and then a SEND is refused although it is stored.
+    /// A stored message occasionally gets an error SENDACK. Scenarios only.
     RefuseStored,
 }
 
-/// Nodes count from 0.
+/// A type of fault and its target. Nodes are identified by their index, starting at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The process dies; another one starts after `span`.
-    Kill { node: usize, keep: CrashSurvival },
-    /// Graceful stop, then the same.
-    Shutdown { node: usize },
-    /// Nothing of the node runs.
-    Pause { node: usize },
-    /// Syncs take so many ms longer.
-    SlowDisk { node: usize, ms: u64 },
-    /// Nothing gets from `from` to `to`.
-    Partition { from: usize, to: usize },
-    /// Nothing gets to the node or from it: neither other nodes nor clients.
-    Isolate { node: usize },
+    /// Kills the process and restarts it after the fault's duration.
+    Kill {
+        /// Index of the node.
+        node: usize,
+        /// The disk writes that survive.
+        keep: CrashSurvival,
+    },
+    /// Shuts down the process gracefully and restarts it after the fault's duration. Unsynced writes are lost.
+    Shutdown {
+        /// Index of the node.
+        node: usize,
+    },
+    /// Suspends all tasks of the node.
+    Pause {
+        /// Index of the node.
+        node: usize,
+    },
+    /// Slows down the disk syncs of the node.
+    SlowDisk {
+        /// Index of the node.
+        node: usize,
+        /// Additional latency of each sync, in milliseconds.
+        ms: u64,
+    },
+    /// Blocks the traffic between two nodes in one direction.
+    Partition {
+        /// Index of the sending node.
+        from: usize,
+        /// Index of the receiving node.
+        to: usize,
+    },
+    /// Blocks all traffic to and from the node, including client traffic.
+    Isolate {
+        /// Index of the node.
+        node: usize,
+    },
 }
 
+/// A fault scheduled in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
+    /// Start time, relative to the start of the run.
     pub at: Duration,
+    /// Time until the fault ends. After a kill or a shutdown, this is the downtime.
     pub duration: Duration,
+    /// The type of fault and the affected nodes.
     pub kind: FaultKind,
 }
 
+/// Complete description of one run. The same plan always produces the same run.
 #[derive(Clone, Debug)]
 pub struct Plan {
+    /// Seed of the madsim runtime and of all other random choices.
     pub seed: u64,
+    /// The state machine that each reactor runs.
     pub machine_kind: MachineKind,
-    /// Shards of each node.
+    /// Number of shards of each node. The length is the number of nodes.
     pub shards_per_node: Vec<u8>,
+    /// Number of slots in the cluster.
     pub slots: u16,
-    /// Each connects to any node, and to the next when that one fails.
+    /// Number of chat users. Each connects to one node at a time, and picks a node at random if that one fails.
     pub users: usize,
-    /// Mean ms between messages of a user.
+    /// Mean time between two bursts of messages from a user, in milliseconds.
     pub think_ms: u64,
-    /// µs from one node to another, least and most.
+    /// Minimum and maximum one-way network latency, in microseconds.
     pub latency_us: (u64, u64),
-    /// Time with faults and new messages; then all faults end, and everything must come right.
+    /// Duration of the phase with faults and new messages. After it, the faults end and the cluster must recover.
     pub active_duration: Duration,
+    /// The faults to inject, sorted by start time.
     pub faults: Vec<Fault>,
+    /// The mutant to enable, if any.
     pub mutant: Option<RuntimeMutant>,
-    /// A scenario of `sim`: it has its own clients, faults and oracles, and then nothing but `nodes` and `latency` of this plan counts.
+    /// A `sim` scenario to run instead of the built-in workload. The scenario has its own clients, faults and oracles,
+    /// so `slots`, `users`, `think_ms`, `active_duration` and `faults` are ignored.
     pub scenario: Option<Scenario>,
 }
 
 impl Plan {
-    /// By turns a node with clients, a cluster of replicas with clients, and a cluster whose links are tested.
+    /// Generates the plan for `seed`. `seed % 3` selects a standalone node with chat users (0), a cluster with chat
+    /// users (1), or a cluster of link testers (2).
     #[must_use]
     pub fn generate(seed: u64) -> Self {
         let mut rng = Rng::fork(seed, "runtime plan", 0);
@@ -107,13 +146,16 @@ impl Plan {
         plan
     }
 
-    /// Plays a scenario of `sim`, without what the production shell, or the simulated machines, do not have.
+    /// Creates a plan that runs a `sim` scenario, with the features disabled that the production runtime or madsim
+    /// cannot reproduce.
     #[must_use]
     pub fn from_scenario(mut scenario: Scenario) -> Self {
-        // All machines have one clock, and all clients one address, which strangers would use up.
+        // All madsim hosts share one clock, so there is no drift. All clients share one IP address, so impostors would
+        // exhaust its login limit.
         scenario.run.drift = 0;
         scenario.populations.iter_mut().for_each(|p| p.impostors = 0);
-        // The shell hands in all that there is at once: so small limits of bytes would be less than the answers to that.
+        // The runtime passes all available input to a shard at once, and the responses would overflow small output
+        // buffers.
         (scenario.node.output_buffer, scenario.node.shard_output_buffer) = (Size::Large, Size::Large);
         let link_latency_us = scenario.time.link.0 / US;
         Self {

@@ -1,4 +1,4 @@
-//! What is written down of a run: a hash over everything that enters and leaves the machines, and what went wrong.
+//! Records a run: a hash of all inputs and outputs of the state machines, and the list of violations.
 
 use super::store::lock;
 use crate::hash::TraceHash;
@@ -11,27 +11,31 @@ use wukong_core::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
 use wukong_core::time::Now;
 use wukong_core::{Input, Output};
 
-/// One per run.
+/// Collects the trace hash and the violations. All tasks of a run share one recorder.
 pub struct TraceRecorder {
     start: Instant,
     trace: Mutex<TraceHash>,
     events: AtomicU64,
     print: bool,
     violations: Mutex<Vec<String>>,
-    /// Nothing is recorded any more.
+    /// Set by `finish`. Later inputs and outputs are not recorded.
     finished: AtomicBool,
 }
 
-/// Whose events they are.
+/// Identifies one shard of one process.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLocation {
+    /// Node ID, starting at 1.
     pub node: u16,
+    /// Incarnation of the process.
     pub incarnation: u64,
+    /// The shard within the process.
     pub shard: ShardId,
 }
 
 impl TraceRecorder {
-    /// Within the simulation. With `print`, every event goes to the standard output.
+    /// Creates a recorder. Must be called inside the madsim runtime. With `print`, every event is printed to standard
+    /// output.
     #[must_use]
     pub fn new(print: bool) -> Self {
         Self {
@@ -44,10 +48,12 @@ impl TraceRecorder {
         }
     }
 
+    /// Returns the simulated time since the start of the run.
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
+    /// Records a violation, prefixed with the current simulated time. `message` must start with the invariant label.
     pub fn report_violation(&self, message: impl Into<String>) {
         let message = format!("{:.6} s: {}", self.elapsed().as_secs_f64(), message.into());
         if self.print {
@@ -56,7 +62,7 @@ impl TraceRecorder {
         lock(&self.violations).push(message);
     }
 
-    /// Something outside the machines: a fault, an ack that a client saw.
+    /// Records an event that occurs outside the state machines, such as a fault or a SENDACK that a client received.
     pub fn record_message(&self, message: std::fmt::Arguments<'_>) {
         if self.print {
             println!("{:.6} {message}", self.elapsed().as_secs_f64());
@@ -64,7 +70,7 @@ impl TraceRecorder {
         self.start_event().add_bytes(message.to_string().as_bytes());
     }
 
-    /// The trace, with the time of the next event in it.
+    /// Counts a new event, adds the current time to the hash, and returns the locked hash.
     fn start_event(&self) -> MutexGuard<'_, TraceHash> {
         self.events.fetch_add(1, Ordering::Relaxed);
         let mut trace = lock(&self.trace);
@@ -96,7 +102,7 @@ impl TraceRecorder {
         hash(&mut trace);
     }
 
-    /// Ends the record. (hash, events, violations)
+    /// Stops recording. Returns the trace hash, the number of events and the violations.
     pub fn finish(&self) -> (u64, u64, Vec<String>) {
         self.finished.store(true, Ordering::Relaxed);
         let trace = lock(&self.trace).value();
@@ -104,22 +110,26 @@ impl TraceRecorder {
     }
 }
 
-/// A machine whose inputs and outputs are recorded.
+/// A state machine wrapper that records every input and output.
 pub struct RecordedMachine<M> {
+    /// The wrapped state machine.
     pub machine: M,
+    /// The recorder of the run.
     pub recorder: Arc<TraceRecorder>,
+    /// The shard that the recorded events are attributed to.
     pub location: ShardLocation,
-    /// Deadlines in a row at one instant, and when that was.
+    /// Time of the last input, and the number of consecutive `Deadline` inputs that followed at that same time.
     pub spins: (wukong_core::time::Instant, u32),
 }
 
-/// A machine that asks for its deadline at once, again and again, never lets time pass.
+/// Maximum number of consecutive `Deadline` inputs at one instant. A state machine that keeps requesting an expired
+/// deadline would otherwise stop simulated time forever.
 const SPINS_MAX: u32 = 100_000;
 
 impl<M: StateMachine> StateMachine for RecordedMachine<M> {
     fn handle(&mut self, now: Now, input: Input) {
         let spins = if matches!(input, Input::Deadline) && self.spins.0 == now.mono { self.spins.1 + 1 } else { 0 };
-        assert!(spins < SPINS_MAX, "SPIN: deadline after deadline at {:?}", now.mono);
+        assert!(spins < SPINS_MAX, "SPIN: the state machine keeps requesting an expired deadline at {:?}", now.mono);
         self.spins = (now.mono, spins);
         self.recorder.record_event(self.location, '<', &input, |trace| trace.add_input(&input));
         self.machine.handle(now, input);

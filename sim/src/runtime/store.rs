@@ -1,7 +1,7 @@
-//! The simulator's disk behind the production reactor: the contract of the storage thread, as one task of the node.
+//! Implements the production `Store` contract on the simulated disk. One task per process replaces the storage thread.
 //!
-//! One queue over all shards; what waits is written together and synced once; tokens complete in order; a load sees every
-//! persist that its shard started before it. Kill the node anywhere: what is not synced may be lost.
+//! All shards share one queue. Pending persists are written together, synced once, and completed in order. A load sees
+//! every persist that its shard started earlier. If the node is killed, unsynced writes may be lost.
 
 use super::plan::RuntimeMutant;
 use crate::disk::Disk;
@@ -19,42 +19,48 @@ use wukong_core::store::{Load, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 use wukong_net::inbox::Inbox;
 
-/// Lazy persists wait this long for others.
+/// Time for which lazy persists wait to be batched with others.
 const LAZY_DELAY: Duration = Duration::from_secs(1);
-/// Loads per mille that are answered at once, as from the block cache.
+/// Fraction of loads, in per mille, that complete inline, as on a block cache hit.
 const INLINE_LOAD_SHARE: u32 = 500;
-/// µs of a write into the database, of a sync and of a read.
+/// Minimum and maximum latency of a database write, in microseconds.
 const WRITE_US: (u64, u64) = (5, 60);
+/// Minimum and maximum latency of a sync, in microseconds.
 const SYNC_US: (u64, u64) = (50, 3_000);
+/// Minimum and maximum latency of a read, in microseconds.
 const READ_US: (u64, u64) = (5, 800);
 
+/// Locks `mutex`, ignoring poisoning.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The disk under the storage task.
+/// The disk that the storage task writes to and reads from.
 pub trait DiskBackend: Send + Sync + 'static {
-    /// Appends a batch; its number.
+    /// Writes `batch` without syncing it, and returns its batch number.
     ///
     /// # Errors
-    /// The disk takes nothing any more.
+    /// Fails if the disk no longer accepts writes.
     fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault>;
+    /// Returns the simulated duration of the next sync.
     fn sync_latency(&self, rng: &mut Rng) -> Duration;
-    /// Makes the batches up to `number` durable.
+    /// Makes all batches up to and including `batch_no` durable.
     ///
     /// # Errors
-    /// The sync failed: nobody knows what is durable of them.
+    /// Fails if the sync fails. It is then unknown which of the batches are durable.
     fn sync(&self, batch_no: u64) -> Result<(), StoreFault>;
+    /// Executes `load` on the current disk contents, including unsynced writes.
     fn read(&self, load: &Load) -> Completion;
 }
 
-/// A node's disk, which outlives its processes.
+/// The disk of a host. It survives process restarts.
 #[derive(Default)]
 pub struct HostDisk {
+    /// The stored rows.
     pub contents: Mutex<Disk>,
-    /// Added to each sync, in µs.
+    /// Additional latency of each sync, in microseconds.
     pub extra_sync_us: AtomicU64,
-    /// Starts so far.
+    /// Number of processes started on this host so far.
     pub incarnation: AtomicU64,
 }
 
@@ -81,7 +87,7 @@ impl DiskBackend for HostDisk {
 struct PendingPersist {
     shard: ShardId,
     op: OpId,
-    /// Of its batch, if the disk took it.
+    /// The batch number, or the error if the write failed.
     batch_no: Result<u64, StoreFault>,
     class: PersistClass,
 }
@@ -90,18 +96,19 @@ struct PendingLoad {
     shard: ShardId,
     op: OpId,
     load: Load,
+    /// The load can run once this many persists of its shard are written.
     required_persists: u64,
 }
 
 struct Queue {
     persists: VecDeque<PendingPersist>,
     loads: Vec<PendingLoad>,
-    /// Persists of each shard that are on the disk.
+    /// Number of persists of each shard that are written and visible to loads.
     persists_written: Vec<u64>,
     rng: Rng,
 }
 
-/// What the shards of one process and its storage task share.
+/// Storage state shared by the shards and the storage task of one process.
 pub struct Storage {
     disk: Arc<dyn DiskBackend>,
     inboxes: Vec<Arc<Inbox>>,
@@ -111,6 +118,7 @@ pub struct Storage {
 }
 
 impl Storage {
+    /// Creates the storage for a process with one inbox per shard. The caller must spawn `run`.
     #[must_use]
     pub fn new(
         disk: Arc<dyn DiskBackend>,
@@ -123,13 +131,13 @@ impl Storage {
         Arc::new(Self { disk, inboxes, queue: Mutex::new(queue), wakeup: Notify::new(), mutant })
     }
 
-    /// The hand of one shard.
+    /// Returns the `Store` handle for `shard`.
     #[must_use]
     pub fn shard_store(self: &Arc<Self>, shard: ShardId) -> ShardStore {
         ShardStore { storage: self.clone(), shard, persists_started: 0 }
     }
 
-    /// The storage task.
+    /// Runs the storage task: repeatedly writes the pending persists, syncs them and completes them. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.wait_for_work().await;
@@ -152,7 +160,8 @@ impl Storage {
         }
     }
 
-    /// Until something is due.
+    /// Waits until a synchronous persist or a load is pending, or until lazy persists have waited for `LAZY_DELAY`
+    /// without new work.
     async fn wait_for_work(&self) {
         loop {
             let (urgent, lazy) = {
@@ -179,7 +188,7 @@ impl Storage {
         sleep(Duration::from_micros(us)).await;
     }
 
-    /// From now on loads see them.
+    /// Makes the persists of `round` visible to loads.
     fn mark_written(&self, round: &[PendingPersist]) {
         let mut queue = lock(&self.queue);
         for persist in round {
@@ -187,6 +196,7 @@ impl Storage {
         }
     }
 
+    /// Starts the queued loads whose preceding persists are all written.
     fn release_loads(self: &Arc<Self>) {
         let ready: Vec<PendingLoad> = {
             let Queue { loads, persists_written, .. } = &mut *lock(&self.queue);
@@ -197,7 +207,7 @@ impl Storage {
         }
     }
 
-    /// A reader answers in a while.
+    /// Executes `load` after a random delay, as a reader thread would, and delivers the result to the shard's inbox.
     fn spawn_read(self: &Arc<Self>, shard: ShardId, op: OpId, load: Load) {
         let storage = self.clone();
         tokio::spawn(async move {
@@ -219,7 +229,7 @@ impl Storage {
     }
 }
 
-/// Starts the persists and loads of one shard.
+/// The `Store` handle through which one shard starts persists and loads.
 pub struct ShardStore {
     storage: Arc<Storage>,
     shard: ShardId,
@@ -229,7 +239,8 @@ pub struct ShardStore {
 impl Store for ShardStore {
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
         self.persists_started += 1;
-        // Loads do not look at it before the storage task comes to it; a crash may keep it all the same.
+        // Write to the disk now, so that the batch can survive a crash. Loads that depend on it still wait for the
+        // storage task.
         let batch_no = self.storage.disk.write(&batch);
         lock(&self.storage.queue).persists.push_back(PendingPersist { shard: self.shard, op, batch_no, class });
         self.storage.wakeup.notify_one();
@@ -287,7 +298,7 @@ mod tests {
         }
     }
 
-    /// Two shards write; each then loads what both wrote, at once.
+    /// Two shards write, and the first immediately loads the key that it wrote.
     #[test]
     fn load_sees_earlier_writes_and_sync_covers_all_shards() {
         for seed in 0..20 {
@@ -301,10 +312,10 @@ mod tests {
                 b.persist(OpId(1), put(b"b", b"1"), PersistClass::Sync);
                 a.persist(OpId(2), put(b"a", b"2"), PersistClass::Sync);
                 let inline = a.load(OpId(3), get(b"a"));
-                assert!(inline.is_none(), "nothing is written yet");
+                assert!(inline.is_none(), "the load must wait for the earlier persists");
                 sleep(Duration::from_millis(20)).await;
                 let disk = lock(&host_disk.contents).clone();
-                assert_eq!((disk.written(), disk.synced()), (3, 3), "all is synced");
+                assert_eq!((disk.written(), disk.synced()), (3, 3), "all batches must be synced");
                 let mut completions = inboxes[0].take_completions();
                 completions.sort_by_key(|(op, _)| *op);
                 let ops: Vec<u64> = completions.iter().map(|(op, _)| op.0).collect();

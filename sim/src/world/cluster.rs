@@ -1,4 +1,7 @@
-//! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
+//! Selects nodes for clients and backends, and tracks the status of the cluster.
+//!
+//! Clients and backends do not know which node leads a slot. Only fault injection and the oracles use the cluster
+//! status.
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -13,17 +16,17 @@ use wukong_core::observation::ShardMsgTrace;
 use wukong_core::raft::config::Replica;
 use wukong_core::shard_msg::{Notification, SendOutcome, ShardMsg, ShardResponse, Work};
 
-/// Id of the first node.
+/// ID of the node with index 0.
 const FIRST_NODE_ID: u16 = 7;
 
-/// The node of an id.
+/// Returns the index in `World::nodes` of the node with this ID.
 #[must_use]
 pub fn node_index(id: NodeId) -> usize {
     usize::from(id.0 - FIRST_NODE_ID)
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// The replica that a node is.
+    /// Returns the replica identity (node ID and store ID) of node `n`.
     #[must_use]
     pub fn node_replica(&self, n: usize) -> Replica {
         Replica {
@@ -32,7 +35,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Who serves a slot. A deposed leader may not know yet; then one of those who say so.
+    /// Returns the node that leads `slot`, or `None` if it has no leader. A deposed leader may not have stepped down
+    /// yet, so if several nodes claim leadership, one is picked at random.
     pub(crate) fn pick_slot_leader(&mut self, slot: SlotId) -> Option<usize> {
         if self.nodes.len() == 1 {
             return Some(0);
@@ -41,7 +45,7 @@ impl<M: SimStateMachine> World<M> {
         (!leaders.is_empty()).then(|| *self.rng.clients.pick(&leaders))
     }
 
-    /// Says which slots a node begins to serve, or does no more.
+    /// Records in the history which slots node `n` has started or stopped leading.
     pub(super) fn record_leadership_changes(&mut self, n: usize) {
         if self.nodes.len() == 1 {
             return;
@@ -60,13 +64,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The nodes that have a replica of a slot.
+    /// Returns the nodes that have a replica of `slot`.
     pub(crate) fn slot_hosts(&self, slot: SlotId) -> Vec<usize> {
         let shard = shard_of(slot, self.scenario.node.shards).0;
         (0..self.nodes.len()).filter(|n| self.shard_config(*n, shard).hosts(slot)).collect()
     }
 
-    /// A shard is about to read this. What it says of links is known from now on.
+    /// Updates the shard's linked peers if `input`, which the shard is about to handle, is `PeerUp` or `PeerDown`.
     pub(super) fn observe_link_input(&mut self, n: usize, shard: u8, input: &Input) {
         let (other, incarnation, up) = match input {
             Input::PeerUp { peer } => (node_index(peer.node), peer.incarnation.0, true),
@@ -74,7 +78,7 @@ impl<M: SimStateMachine> World<M> {
             _ => return,
         };
         self.log_event(format_args!(
-            "n{n} shard {shard}: link to n{other}, process {incarnation}, is {}",
+            "n{n} shard {shard}: link to n{other} (incarnation {incarnation}) is {}",
             if up { "up" } else { "down" }
         ));
         if self.nodes[n].process.shards[usize::from(shard)].linked_peers.contains(&(other, incarnation))
@@ -82,7 +86,7 @@ impl<M: SimStateMachine> World<M> {
         {
             self.history.cluster.link_drops.push((self.now, n as u8, other as u8));
         }
-        // A new link ends the one before it, of whose end the shard may not have heard.
+        // A new link replaces the previous one, even if the shard was not notified that it went down.
         self.nodes[n].process.shards[usize::from(shard)]
             .linked_peers
             .retain(|peer| peer.0 != other || (!up && peer.1 != incarnation));
@@ -93,11 +97,16 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Mail leaves for another node.
+    /// Records the forwarded SENDs, their failures and the kicks in a batch of shard messages that is sent to another
+    /// node.
     pub(super) fn record_remote_msgs(&mut self, trace: &ShardMsgTrace, batch: &Bytes) {
         let (from, to) = (node_index(trace.from.node()), node_index(trace.to.node()));
         for msg in decode(batch, Clocks::default()).unwrap_or_default() {
-            self.log_event(format_args!("mail n{from}/{} > n{to}/{}: {msg:?}", trace.from.id(), trace.to.id()));
+            self.log_event(format_args!(
+                "shard message n{from}/{} > n{to}/{}: {msg:?}",
+                trace.from.id(),
+                trace.to.id()
+            ));
             let (at, cluster) = (self.now, &mut self.history.cluster);
             match msg {
                 ShardMsg::Work(Work::ChannelSend(send)) => cluster.forwards.extend(send.forward.map(|f| {
@@ -127,7 +136,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A part of a snapshot travels. While a node is down, its slot may have no majority until the last part has arrived.
+    /// Records that a snapshot chunk is being sent. If a node is down, or if there are only two nodes, the slot may
+    /// have no quorum until the last chunk arrives, so this instant counts as partitioned.
     pub(super) fn record_snapshot_transfer(&mut self) {
         if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
             self.history.cluster.partitioned.set(self.now, true);
@@ -135,7 +145,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records how the cluster stands, after anything that may have changed it.
+    /// Records whether the cluster is partitioned or unstable, and which nodes are in a minority. Must be called after
+    /// every event that may change this status.
     pub(super) fn record_cluster_status(&mut self) {
         let node_count = self.nodes.len();
         if node_count == 1 {
@@ -149,10 +160,11 @@ impl<M: SimStateMachine> World<M> {
             intervals.set(self.now, node.process.up && in_minority);
         }
         if cluster.partitioned.set(self.now, partitioned) | cluster.unstable.set(self.now, unstable) {
-            self.log_event(format_args!("cluster: apart {partitioned}, changing {unstable}"));
+            self.log_event(format_args!("cluster status: partitioned={partitioned} unstable={unstable}"));
         }
     }
 
+    /// Returns `true` if the cluster or a slot has no running majority, or if two running nodes are not linked.
     fn is_partitioned(&self) -> bool {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
         let is_linked = |a: usize, b: usize| {
@@ -164,6 +176,8 @@ impl<M: SimStateMachine> World<M> {
             || !up.iter().all(|a| up.iter().all(|b| is_linked(*a, *b)))
     }
 
+    /// Returns `true` if a node is shutting down, a shard is not ready or is still linked to a dead process, or a slot
+    /// does not have exactly one leader.
     fn is_unstable(&self) -> bool {
         let mut shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let leaders = |slot| self.nodes.iter().filter(|node| node.served_slots.contains(&SlotId(slot))).count();
@@ -173,19 +187,23 @@ impl<M: SimStateMachine> World<M> {
             || (0..self.scenario.node.slots).any(|slot| leaders(slot) != 1)
     }
 
-    /// All nodes run, and in a cluster they are linked and ready, and every slot has its leader.
+    /// Returns `true` if all nodes are running. In a cluster, they must also be linked and ready, and every slot must
+    /// have exactly one leader.
     pub(super) fn is_cluster_healthy(&self) -> bool {
         let all_running = self.nodes.iter().all(|node| node.process.up && !node.process.stopping);
         all_running && (self.nodes.len() == 1 || !(self.is_partitioned() || self.is_unstable()))
     }
 
-    /// Where a device connects: to any node, unless its script names one.
+    /// Picks the node to which a device connects: the one that the scenario specifies, or else a random one.
     pub(super) fn pick_node_for_device(&mut self, device: u32) -> Option<usize> {
         let pinned = self.scenario.devices.get(device as usize).map(|line| line.fields.node).filter(|n| *n != 255);
         pinned.map(|n| usize::from(n) % self.nodes.len()).or_else(|| self.pick_node())
     }
 
-    /// Whoever finds a port closed tries the next node. One that stands still or is cut off looks like any other.
+    /// Picks a random node that accepts connections, as a client does that skips closed ports. Stalled and partitioned
+    /// nodes look healthy to a client, so they can be picked.
+    ///
+    /// Returns `None` if no node of a cluster accepts connections. A standalone node is returned even if it is down.
     pub(crate) fn pick_node(&mut self) -> Option<usize> {
         if self.nodes.len() == 1 {
             return Some(0);
@@ -195,13 +213,14 @@ impl<M: SimStateMachine> World<M> {
         (!candidates.is_empty()).then(|| *self.rng.clients.pick(&candidates))
     }
 
-    /// Everybody pauses.
+    /// Returns `true` while an `idle` fault pauses clients and backends.
     #[must_use]
     pub(crate) const fn is_workload_paused(&self) -> bool {
         self.idle_faults > 0
     }
 
-    /// The earliest and the latest of all calendars: any node may be the one that judges a lifetime.
+    /// Returns the earliest and the latest wall clock time of all nodes, in Unix milliseconds. Any node may be the one
+    /// that decides whether a message has expired.
     pub(crate) fn wall_clock_range(&self) -> (u64, u64) {
         (0..self.nodes.len())
             .map(|n| self.wall_ms(n))

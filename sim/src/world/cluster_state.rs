@@ -1,4 +1,5 @@
-//! The cluster's slot: no disk ever holds another state than the one that the cluster was founded with, and in the end each holds that.
+//! Checks the cluster state, which is stored in the cluster slot. No disk may ever hold a state other than the one that
+//! the cluster was bootstrapped with, and at the end of a run every disk must hold that state.
 
 use super::World;
 use super::process::CLUSTER_ID;
@@ -10,7 +11,7 @@ use wukong_core::store::rows::RowFormat;
 use wukong_core::store::{Family, keys};
 
 impl<M: SimStateMachine> World<M> {
-    /// What all nodes are started with.
+    /// Returns the cluster state that all nodes are started with, or `None` if the run has no cluster slot.
     pub(super) fn initial_cluster_state(&self) -> Option<ClusterState> {
         (self.nodes.len() > 1 && self.scenario.node.cluster_slot).then(|| {
             let member = |n| Member {
@@ -33,18 +34,22 @@ impl<M: SimStateMachine> World<M> {
         ClusterState::decode(&self.nodes[n].storage.disk.row(Family::Meta, &key)?.value).ok()
     }
 
-    /// A node has applied entries of the slot, or a snapshot.
+    /// Checks the stored cluster state after node `n` has applied entries or a snapshot of the cluster slot.
     pub(super) fn check_cluster_state(&mut self, n: usize) {
         self.coverage.hit("cluster slot applied");
         let stored = self.stored_cluster_state(n);
         if stored != self.initial_cluster_state() {
-            self.report_violation("CLUSTER-STATE", format!("n{n} holds what no node was started with: {stored:?}"));
+            self.report_violation(
+                "CLUSTER-STATE",
+                format!("n{n} stores a cluster state that differs from the initial one: {stored:?}"),
+            );
         }
     }
 
-    /// A node that does not have it yet, be it voter or learner.
+    /// Describes the first node, voter or learner, that has not stored the cluster state yet. Returns `None` if all
+    /// nodes have it.
     pub(super) fn find_missing_cluster_state(&self) -> Option<String> {
         let n = (0..self.nodes.len()).find(|n| self.stored_cluster_state(*n) != self.initial_cluster_state())?;
-        Some(format!("n{n} lacks the state of the cluster"))
+        Some(format!("n{n} has not stored the cluster state"))
     }
 }

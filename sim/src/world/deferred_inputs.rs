@@ -1,39 +1,47 @@
-//! New work that a shard did not want yet, in the order of its arrival.
+//! Holds the inputs that a shard has not accepted yet because of backpressure.
 
 use super::process::conn_of;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::Input;
 use wukong_core::ids::ConnId;
 
-/// One queue for each connection, whose inputs keep their order, and one for all the rest. A world may leave thousands of
-/// inputs in the sockets of a few slow or paused connections, so only the first of each is ever looked at.
+/// The deferred inputs of one shard, in arrival order.
+///
+/// There is one FIFO queue per connection, and one, with the key `None`, for all other inputs. A few slow or paused
+/// connections can accumulate thousands of inputs, so only the head of each queue is ever examined.
 #[derive(Default)]
 pub struct DeferredInputs {
+    /// The non-empty queues. Each input is stored with its arrival number.
     queues: BTreeMap<Option<ConnId>, VecDeque<(u64, Input)>>,
     arrival_count: u64,
 }
 
 impl DeferredInputs {
+    /// Returns `true` if no input is deferred.
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
+    /// Returns `true` if the queue with this key holds an input.
     pub fn contains(&self, key: Option<ConnId>) -> bool {
         self.queues.contains_key(&key)
     }
 
+    /// Appends `input` to the queue of its connection.
     pub fn push(&mut self, input: Input) {
         self.arrival_count += 1;
         self.queues.entry(conn_of(&input)).or_default().push_back((self.arrival_count, input));
     }
 
-    /// Where the first one is that `takes` accepts now.
+    /// Returns the key of the queue with the oldest head for which `accepts` returns `true`, or `None` if there is no
+    /// such queue.
     pub fn first_accepted(&self, accepts: impl Fn(&Input) -> bool) -> Option<Option<ConnId>> {
         let heads =
             self.queues.iter().filter_map(|(key, queue)| queue.front().map(|(arrival, input)| (*arrival, *key, input)));
         heads.filter(|(_, _, input)| accepts(input)).min_by_key(|(arrival, ..)| *arrival).map(|(_, key, _)| key)
     }
 
+    /// Removes and returns the oldest input of the queue with this key.
     pub fn pop(&mut self, key: Option<ConnId>) -> Option<Input> {
         let queue = self.queues.get_mut(&key)?;
         let input = queue.pop_front();
@@ -43,7 +51,7 @@ impl DeferredInputs {
         input.map(|(_, i)| i)
     }
 
-    /// Drops the bytes that wait for a connection; returns how many inputs that were.
+    /// Drops the deferred `ConnReceived` inputs of `conn` and returns how many were dropped.
     pub fn discard_bytes(&mut self, conn: ConnId) -> usize {
         let Some(queue) = self.queues.get_mut(&Some(conn)) else { return 0 };
         let len_before = queue.len();

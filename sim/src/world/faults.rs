@@ -1,4 +1,4 @@
-//! Fault episodes as they begin and end.
+//! Starts and ends the faults of a scenario, which affect nodes, disks, links and clients.
 
 use super::process::ArmedCrash;
 use super::runtime_adapter::RuntimeCommand;
@@ -12,17 +12,19 @@ use wukong_core::Input;
 use wukong_core::api::ApiRequest;
 use wukong_core::ids::{ChannelKey, SlotId};
 
-/// A graceful stop that takes longer is cut short.
+/// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
 const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
 
 impl<M: SimStateMachine> World<M> {
+    /// Starts the scenario's fault with this index, or ends it if `is_end` is set.
     pub(super) fn on_fault_event(&mut self, index: u32, is_end: bool) {
         if self.phase != Phase::Active {
             return;
         }
         let Some(fault) = self.scenario.faults.get(index as usize).cloned() else { return };
         self.coverage.faults += u64::from(!is_end);
-        // Receivers look for theirs at each call. It is no excuse for anything else.
+        // Simulated receivers look up hook faults on each call. These faults are not recorded in the history, because
+        // they must not relax any other oracle.
         if fault.kind == FaultKind::Hook {
             return;
         }
@@ -37,7 +39,7 @@ impl<M: SimStateMachine> World<M> {
         self.log_event(format_args!(
             "{} {} at nodes {targets:?}",
             fault.line(),
-            if is_end { "ends" } else { "begins" }
+            if is_end { "ends" } else { "starts" }
         ));
         if let (FaultKind::Pause | FaultKind::Isolate, [n], false) = (fault.kind, &targets[..], is_end) {
             self.record_stalled_node(*n);
@@ -54,19 +56,20 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The last fault keeps this node, and no other, from answering.
+    /// Records that the most recent fault makes node `n`, and no other node, unresponsive.
     fn record_stalled_node(&mut self, n: usize) {
         if self.nodes.len() > 1 {
             self.history.cluster.stalled_nodes.push((self.history.faults.len() - 1, n as u8));
         }
     }
 
-    /// A node has written a RECV, and may have waited for that to stand still.
+    /// Counts a RECV that node `n` has written toward its armed `hang` fault, and pauses the node when the count is
+    /// reached. `is_group` is `true` for a group message.
     pub(super) fn count_down_hang(&mut self, n: usize, is_group: bool) {
         match self.nodes[n].armed_hang.take().filter(|_| self.phase == Phase::Active) {
             Some(hang @ (_, Trigger::GroupRecvs, _)) if !is_group => self.nodes[n].armed_hang = Some(hang),
             Some((0, _, duration)) => {
-                self.log_event(format_args!("fault hang: n{n} stands still"));
+                self.log_event(format_args!("fault hang: n{n} stalls"));
                 if is_group {
                     self.coverage.hit("stalled during fan-out");
                 }
@@ -84,7 +87,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// One step of a rolling restart.
+    /// Shuts down `node` as soon as the cluster is healthy, and schedules the restart of the next node after `interval`
+    /// nanoseconds.
     pub(super) fn continue_rolling_restart(&mut self, node: usize, interval: u64) {
         if self.phase != Phase::Active {
             return;
@@ -99,7 +103,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(interval, Event::RollingRestart { node: node + 1, interval });
     }
 
-    /// The nodes that a fault means, as it begins.
+    /// Returns the nodes that a fault affects. Called when the fault starts, because the leader may change later.
     fn resolve_fault_targets(&mut self, f: &FaultFields) -> Vec<usize> {
         match f.node {
             Target::Node(n) => vec![usize::from(n) % self.nodes.len()],
@@ -111,14 +115,15 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A process starts: one shard of it later than the others, or on a disk that is not warm yet.
+    /// Applies the scenario's startup faults to node `n`: one shard starts later than the others, or a cold disk makes
+    /// the first syncs slow.
     pub(super) fn apply_startup_faults(&mut self, n: usize) {
         let (shard_delay, cold_sync, shards) =
             (self.scenario.node.shard_delay.0, self.scenario.node.cold_sync.0, self.running_shard_count(n));
         if self.phase > Phase::Active {
             return;
         }
-        // The production shell starts all shards at once.
+        // The production runtime starts all shards at the same time.
         if shard_delay > 0 && shards > 1 && self.runtime.is_none() {
             let shard = (self.incarnation(n) % u64::from(shards)) as u8;
             self.coverage.late_starts += 1;
@@ -132,7 +137,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// What happens to clients, whatever node they are connected to.
+    /// Starts the faults that do not target a specific node. Ignores all other kinds.
     fn apply_client_fault(&mut self, kind: FaultKind, f: &FaultFields) {
         match kind {
             FaultKind::DeleteChannel if !self.history.channels.is_empty() => {
@@ -156,6 +161,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Starts or ends a fault of the process, disk or clock of node `n`. Ignores all other kinds.
     fn apply_node_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, is_end: bool) {
         let until = self.now + f.duration.0;
         match kind {
@@ -192,10 +198,10 @@ impl<M: SimStateMachine> World<M> {
                 self.coverage.clock_hour_ahead += u64::from(f.amount == HOUR_MS);
             }
             FaultKind::Pause => {
-                // Pauses may overlap and follow each other: their sum is the safe bound.
+                // Pauses may overlap or follow each other, so their sum is a safe upper bound.
                 self.history.pause_max += f.duration.0;
                 let shards = self.running_shard_count(n);
-                // The production shell stands still as a whole.
+                // The production runtime can only pause a whole node.
                 if self.send_to_runtime(RuntimeCommand::Pause(n, until)) {
                     return;
                 }
@@ -207,9 +213,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Starts (`on`) or ends a fault of the links of node `n`, or an `idle` fault. Ignores all other kinds.
     fn apply_link_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, on: bool) {
         let node_count = self.nodes.len();
-        // Whoever is hit, the other end is somebody else.
+        // If the fault names `n` as both ends, use the next node as the other end.
         let other =
             if usize::from(f.to) % node_count == n { (n + 1) % node_count } else { usize::from(f.to) % node_count };
         if kind == FaultKind::Idle {
@@ -224,7 +231,7 @@ impl<M: SimStateMachine> World<M> {
                 self.set_partition(other, n, on);
             }
             FaultKind::BlockShardMsgs if self.runtime.is_none() => self.set_shard_msgs_blocked(n, other, on),
-            // The network under the production shell cannot tell streams apart.
+            // The network under the production runtime cannot block a single link class.
             FaultKind::OneWay | FaultKind::BlockShardMsgs => self.set_partition(n, other, on),
             FaultKind::Isolate => {
                 for other in (0..node_count).filter(|o| *o != n) {
@@ -236,7 +243,7 @@ impl<M: SimStateMachine> World<M> {
                 self.latency_factor = if on { f.amount.unsigned_abs().max(1) } else { 1 };
                 self.send_to_runtime(RuntimeCommand::LatencyFactor(self.latency_factor));
             }
-            // A real stream that is stopped delivers later.
+            // Under the production runtime, a partition delays the data of a stream, which has the same effect.
             FaultKind::Delay if self.runtime.is_some() => {
                 self.set_partition(n, other, on);
                 self.set_partition(other, n, on);
@@ -254,12 +261,12 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Something has to be undone when a fault of this kind is over.
+    /// Returns `true` if a fault of this kind must be undone when its duration is over.
     pub(super) const fn needs_end_event(&self, kind: FaultKind) -> bool {
         kind.needs_undo() || (self.runtime.is_some() && matches!(kind, FaultKind::Delay))
     }
 
-    /// All that is between nodes is over.
+    /// Ends all active link faults and `idle` faults.
     pub(super) fn end_link_faults(&mut self) {
         (self.idle_faults, self.latency_factor) = (0, 1);
         for index in 0..self.fault_targets.len() {
@@ -272,7 +279,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Tells every shard of a node how much space there is.
+    /// Notifies every shard of node `n` whether disk space is currently low.
     pub(super) fn notify_disk_space(&mut self, n: usize) {
         let low = self.now < self.nodes[n].storage.low_space_until;
         for shard in 0..self.running_shard_count(n) {
@@ -280,6 +287,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Arms a crash of node `n`. It fires after `f.after` trigger events, or after 5 seconds at the latest.
     fn arm_crash(&mut self, n: usize, f: &FaultFields) {
         if !self.is_up(n) {
             return;
@@ -297,7 +305,7 @@ impl<M: SimStateMachine> World<M> {
             self.fire_armed_crash(n);
             return;
         }
-        // A quiet moment must not delay it for ever.
+        // Crash even if the node is idle and the trigger never occurs.
         self.schedule(5 * SEC, Event::CrashDeadline { node: n, crash_id: armed.id });
     }
 
@@ -307,6 +315,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// If `on` is set, makes `share` per mille of the clients stop reading. Otherwise, makes all clients resume.
     fn freeze_random_conns(&mut self, share: u32, on: bool) {
         for conn in 0..self.conns.len() as u32 {
             let c = &self.conns[conn as usize];

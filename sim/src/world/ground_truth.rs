@@ -1,4 +1,5 @@
-//! Ground truth: what the disk holds, read with the core's own record formats.
+//! Ground truth for the oracles: reads the contents of the simulated disks with the core's own row formats, and records
+//! writes in the history.
 
 use super::World;
 use super::process::Node;
@@ -19,36 +20,37 @@ use wukong_core::store::{Family, Record, Write, WriteBatch};
 use wukong_core::tables::command::Command;
 use wukong_core::tables::user::UserCommand;
 
-/// Nodes that hold a channel.
+/// Maximum number of nodes that hold a replica of a channel.
 pub(super) const CHANNEL_REPLICAS: usize = 3;
 
-/// Where things are on a disk: forgotten at every start of its process.
+/// Caches where the log of each channel is on one node's disk. Cleared whenever the process starts.
 #[derive(Debug, Default)]
 pub struct LogLocationCache {
-    /// Slot and number of each channel in this store.
+    /// The slot and the node-local channel number, indexed by `ChannelIx`. `None` if not cached.
     by_channel: Vec<Option<(SlotId, ChannelNo)>>,
 }
 
 impl LogLocationCache {
+    /// Invalidates all cached locations.
     pub fn clear(&mut self) {
         self.by_channel.clear();
     }
 }
 
-/// The number and head of a channel.
+/// Reads the head row of `channel`, which includes its channel number. Returns `None` if the row is missing or corrupt.
 #[must_use]
 pub fn channel_head(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Option<ChannelHead> {
     channel_head_by_key(disk, slots, &history.channels[channel as usize].key)
 }
 
-/// The same by its key.
+/// Reads the head row of the channel with this key. Returns `None` if the row is missing or corrupt.
 #[must_use]
 pub fn channel_head_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Option<ChannelHead> {
     let row = disk.row(Family::Raft, &keys::head(slot_of(&key.id, slots), key))?;
     ChannelHead::decode(&row.value).ok()
 }
 
-/// Channels that have a head row.
+/// Returns the keys of all channels that have a head row on `disk`.
 #[must_use]
 pub fn channels_on_disk(disk: &Disk, slots: u16) -> Vec<ChannelKey> {
     let channels_in_slot = |slot: u16| {
@@ -60,18 +62,18 @@ pub fn channels_on_disk(disk: &Disk, slots: u16) -> Vec<ChannelKey> {
     (0..slots).flat_map(channels_in_slot).collect()
 }
 
-/// The rows of a channel's log, in order.
+/// Reads the log of `channel` in seq order. The log is empty if the channel has no head row.
 ///
 /// # Errors
-/// A row is damaged.
+/// Returns a description of the first corrupt row.
 pub fn channel_log(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Result<Vec<Record>, String> {
     channel_log_by_key(disk, slots, &history.channels[channel as usize].key)
 }
 
-/// The same by its key.
+/// Reads the log of the channel with this key in seq order. The log is empty if the channel has no head row.
 ///
 /// # Errors
-/// A row is damaged.
+/// Returns a description of the first corrupt row.
 pub fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
     let Some(head) = channel_head_by_key(disk, slots, key) else { return Ok(Vec::new()) };
     let slot = slot_of(&key.id, slots);
@@ -79,7 +81,7 @@ pub fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<V
     disk.rows(Family::Log, &from, &to)
         .map(|(k, row)| {
             let seq = keys::parse_log_seq(k).unwrap_or_default();
-            Record::decode(seq, &row.value).map_err(|_| format!("{}: row {seq} is damaged", key.id))
+            Record::decode(seq, &row.value).map_err(|_| format!("{}: log row {seq} is corrupt", key.id))
         })
         .collect()
 }
@@ -92,7 +94,8 @@ fn set_or_grow<T: Copy + Default>(list: &mut Vec<T>, index: u32, value: T) {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Where a node's disk has the log of a channel.
+    /// Returns the slot and channel number under which node `n` stores the log of `channel`, or `None` if the node has
+    /// no head row for it.
     pub(super) fn log_location(&mut self, n: usize, channel: ChannelIx) -> Option<(SlotId, ChannelNo)> {
         if let Some(Some(location)) = self.nodes[n].log_locations.by_channel.get(channel as usize) {
             return Some(*location);
@@ -109,14 +112,16 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].storage.disk.row(Family::Log, &keys::log(slot, channel_no, seq))
     }
 
-    /// Replicas of anything that are enough.
+    /// Returns the number of replicas that form a quorum.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.nodes.len().min(CHANNEL_REPLICAS) / 2 + 1
     }
 
-    /// Compares the rows of all disks with what is about to be said of them: enough of them must have this one for good, and one that
-    /// has not heard may have another, which it will cut. The row, for further questions.
+    /// Checks that message `id` is durable at `seq` on a majority of the disks, and adds any failure to `violations`.
+    /// Returns the record, if any node has it.
+    ///
+    /// A node that is behind may hold a different record at `seq`. That is allowed, because the node will truncate it.
     pub(crate) fn check_row(
         &mut self,
         channel: ChannelIx,
@@ -124,12 +129,14 @@ impl<M: SimStateMachine> World<M> {
         id: i64,
         violations: &mut ViolationFlags,
     ) -> Option<Record> {
-        // Of a log that was deleted perhaps nothing is left; what was committed of it may still be on its way.
+        // The log of a deleted channel may be gone from all disks while its committed messages are still being
+        // delivered.
         if let Some(record) = self.replicas.ended_record(id) {
             violations.0 |= if record.seq == seq { 0 } else { ViolationFlags::ROW_MISMATCH };
             return Some(record.clone());
         }
-        // Two leaders may have stored one SEND at the same seq, each with its own time: only equal rows count together.
+        // Two leaders may have stored the same SEND at the same seq with different timestamps. Only equal records count
+        // toward the same majority.
         let (mut rows, mut has_other_record) = (Vec::<(Record, bytes::Bytes, usize)>::new(), false);
         for n in 0..self.nodes.len() {
             let synced = self.nodes[n].storage.disk.synced();
@@ -157,26 +164,29 @@ impl<M: SimStateMachine> World<M> {
         found
     }
 
-    /// No crash takes this message back.
+    /// Returns `true` if message `id` is synced at `seq` on a majority, so that no crash can lose it.
     pub(super) fn is_durable(&mut self, channel: ChannelIx, seq: u64, id: i64) -> bool {
         let mut violations = ViolationFlags::default();
         self.check_row(channel, seq, id, &mut violations).is_some() && violations == ViolationFlags::default()
     }
 
-    /// The parties of a channel take part in it: by their rows, or by durable slot entries not applied yet.
+    /// Returns `true` if a majority of the nodes has the membership of each participant of `channel`, either as a row
+    /// or as a durable slot entry that is not applied yet.
     pub(super) fn has_durable_memberships(&self, channel: ChannelIx) -> bool {
         let copies = |user| (0..self.nodes.len()).filter(|n| self.has_membership_on(*n, channel, user)).count();
         self.history.channels[channel as usize].users.iter().all(|user| copies(*user) >= self.majority())
     }
 
     fn has_membership_on(&self, n: usize, channel: ChannelIx, user: UserIx) -> bool {
-        // Of several nodes the logs may be short: then only the row says that somebody took part who has been removed since.
+        // In a cluster, the slot log may be compacted. Then a row marked as removed is the only evidence of an earlier
+        // membership.
         let accepts_removed = self.nodes.len() > 1;
-        // Of commands it is enough that they have taken none.
+        // For a command channel, a command cursor row is sufficient.
         let is_command_log = self.history.channels[channel as usize].origin.is_some();
         let channel = self.history.origin(channel);
         let c = &self.history.channels[channel as usize];
-        // With allow lists a person's row comes with their list.
+        // With `person_whitelist`, the membership row of a person channel is written with the user's allow list, not
+        // with the first message.
         let is_deferred = c.key.kind == channel_type::PERSON && self.scenario.node.person_whitelist;
         if is_deferred || c.key.kind == channel_type::VISITORS {
             return true;
@@ -192,6 +202,8 @@ impl<M: SimStateMachine> World<M> {
             || self.has_membership_entry(n, slot, uid, channel)
     }
 
+    /// Returns `true` if one of the last 10,000 entries in the slot log of node `n` is durable and shows that `uid`
+    /// takes part in `channel`.
     fn has_membership_entry(&self, n: usize, slot: SlotId, uid: &str, channel: ChannelIx) -> bool {
         let key = &self.history.channels[channel as usize].key;
         let synced = self.nodes[n].storage.disk.synced();
@@ -209,6 +221,7 @@ impl<M: SimStateMachine> World<M> {
         })
     }
 
+    /// Returns the highest acknowledged seq of `channel`, or 0 if there is none.
     pub(crate) fn last_acked(&self, channel: ChannelIx) -> u64 {
         self.acked_seqs.get(channel as usize).copied().unwrap_or_default()
     }
@@ -218,7 +231,7 @@ impl<M: SimStateMachine> World<M> {
         set_or_grow(&mut self.acked_seqs, channel, last_acked.max(seq));
     }
 
-    /// What a batch writes to channel logs and heads.
+    /// Records and checks the log rows, head rows and channel deletions in a batch that node `n` has written.
     pub(super) fn observe_batch(&mut self, n: usize, batch: &WriteBatch, batch_no: u64) {
         if !self.options.oracles {
             return;
@@ -248,7 +261,7 @@ impl<M: SimStateMachine> World<M> {
         let seq = keys::parse_log_seq(key).unwrap_or_default();
         let row = bytes::Bytes::copy_from_slice(value);
         let Ok(record) = Record::decode(seq, &row) else {
-            self.record_event(HistoryEvent::PhantomRow { batch, reason: "a log row that does not decode" });
+            self.record_event(HistoryEvent::PhantomRow { batch, reason: "data that cannot be decoded" });
             return;
         };
         if self.scenario.retention.channels > 0 && crate::world::retention::is_workload_record(&record) {
@@ -280,17 +293,17 @@ impl<M: SimStateMachine> World<M> {
                 }
                 self.replicas.watch(n, shard_of(location.0, self.scenario.node.shards).0, channel);
             }
-            _ if !allowed => {
-                self.record_event(HistoryEvent::PhantomRow { batch, reason: "a message that had to be refused" })
-            }
+            _ if !allowed => self
+                .record_event(HistoryEvent::PhantomRow { batch, reason: "a message that should have been rejected" }),
             _ => self.record_event(HistoryEvent::PhantomRow {
                 batch,
-                reason: "a message with another sender, key or payload",
+                reason: "a message with the wrong sender, client_msg_no or payload",
             }),
         }
     }
 
-    /// Another node has this row already: a follower is given it, perhaps long after the message was stored.
+    /// Returns `true` if a node other than `n` already has this message. In that case `n` is a follower that replicates
+    /// it, possibly long after it was first stored.
     fn is_stored_elsewhere(&mut self, n: usize, channel: ChannelIx, seq: u64, id: i64) -> bool {
         (0..self.nodes.len()).filter(|other| *other != n).any(|other| {
             let row = self.log_row(other, channel, seq).map(|row| Record::decode(seq, &row.value));
@@ -298,7 +311,8 @@ impl<M: SimStateMachine> World<M> {
         })
     }
 
-    /// The intent of a tag: messages of a batch share it, and differ by their channel.
+    /// Returns the intent for a payload tag. All messages of a batch send share one tag, so the log `location`
+    /// identifies the intent.
     fn intent_for_log(&mut self, n: usize, tag: IntentIx, location: (SlotId, ChannelNo)) -> Option<IntentIx> {
         let batch = self.history.intents.get(tag as usize)?.batch;
         (tag..tag + batch.max(1)).find(|i| {
@@ -307,7 +321,8 @@ impl<M: SimStateMachine> World<M> {
         })
     }
 
-    /// Rows of users that a batch is about to write over others.
+    /// Records the changes that `batch` makes to existing membership and command cursor rows. Must be called before the
+    /// batch is written.
     pub(super) fn record_cursor_changes(&mut self, n: usize, batch: &WriteBatch) {
         if !self.options.oracles {
             return;
@@ -325,7 +340,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Whose row of which channel a key is.
+    /// Extracts the user and the channel from the key of a membership or command cursor row.
     fn parse_user_row_key(&self, key: &[u8]) -> Option<(UserIx, ChannelIx)> {
         let n = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
         let uid = core::str::from_utf8(key.get(5..5 + n)?).ok()?;
@@ -351,6 +366,8 @@ impl<M: SimStateMachine> World<M> {
         (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })
     }
 
+    /// Records where a written head row places the channel's log, and checks that `distributed` does not cover a push
+    /// that is still in flight.
     fn observe_head(&mut self, n: usize, key: &[u8], value: &[u8]) {
         let key = bytes::Bytes::copy_from_slice(key);
         let Some(channel_key) = keys::parse_channel(&key) else { return };
@@ -370,9 +387,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A push is on its way to another shard.
+    /// Records the messages of a push that is sent to another shard as in flight.
     pub(super) fn on_push_sent(&mut self, n: usize, msg: &ShardMsg) {
-        // In a cluster a push may be given up and accepted elsewhere while it is still on its way: INV-14 judges what comes of that.
+        // A `SlotPush` is not tracked. In a cluster it may be abandoned and accepted elsewhere while still in flight;
+        // INV-14 checks the result.
         self.coverage.pushes_between_shards += u64::from(matches!(msg, ShardMsg::Work(Work::SlotPush(_))));
         if let ShardMsg::Work(Work::Push(push)) = msg {
             self.coverage.pushes_between_shards += 1;
@@ -400,7 +418,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Last seq acknowledged, and last seq written, of a channel.
+    /// Returns the highest acknowledged seq of `channel` and the highest seq that any node has written.
     #[must_use]
     pub(crate) fn seq_bounds(&self, channel: ChannelIx) -> (u64, u64) {
         let ends = self
@@ -412,10 +430,10 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// The log of a channel: what enough disks hold.
+    /// Returns the longest prefix of the log of `channel` in which each record is on a majority of the disks.
     ///
     /// # Errors
-    /// A row is damaged.
+    /// Returns a description of the first corrupt row.
     pub fn majority_log(&self, channel: ChannelIx) -> Result<Vec<Record>, String> {
         let log_on_node =
             |node: &Node<M>| channel_log(&node.storage.disk, &self.history, self.scenario.node.slots, channel);
@@ -432,7 +450,7 @@ impl<M: SimStateMachine> World<M> {
         Ok((0..).map_while(majority_record).collect())
     }
 
-    /// Channels that any disk has a head row of.
+    /// Returns the keys of all channels that have a head row on at least one disk.
     #[must_use]
     pub fn channels_on_any_disk(&self) -> Vec<ChannelKey> {
         let mut channels: Vec<_> =
@@ -445,7 +463,7 @@ impl<M: SimStateMachine> World<M> {
     }
 }
 
-/// The last seq that a disk holds of a channel.
+/// Returns the highest seq of `channel` on `disk`, or 0 if the log is empty or missing.
 #[must_use]
 pub fn last_stored_seq(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> u64 {
     let Some(head) = channel_head(disk, history, slots, channel) else { return 0 };

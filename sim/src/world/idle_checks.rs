@@ -1,5 +1,5 @@
-//! The end of the quiet phase: nobody wants anything any more, so nothing is under way, and every sum that bounds what else is taken is
-//! nothing again.
+//! The last checks of a run. When the workload has stopped, nothing may be in flight, and every counter that is used
+//! for admission control must be back at zero.
 
 use super::{Event, Phase, World};
 use crate::disk::Disk;
@@ -13,19 +13,21 @@ use wukong_core::ids::slot_of;
 use wukong_core::limits::{STREAM_IDLE_TIMEOUT, STREAM_SWEEP_INTERVAL};
 use wukong_core::store::{Family, keys};
 
-/// Shards have this long to come to rest: rows of lists may still have to go, page by page.
+/// Time that the shards get to become idle, in nanoseconds. They may still be deleting obsolete lists page by page.
 const IDLE_CHECK_TIMEOUT: u64 = 30 * SEC;
-/// Text of messages that nobody adds to goes within this.
+/// Time within which the buffered text of an inactive streamed message is evicted, in nanoseconds.
 const STREAM_EXPIRY_WAIT: u64 = (STREAM_IDLE_TIMEOUT.as_secs() + 2 * STREAM_SWEEP_INTERVAL.as_secs()) * SEC;
 
-/// What clients leave behind who did not acknowledge all they got: it is gone after some repetitions only.
+/// Labels of the in-flight counters for RECVs that clients did not acknowledge. They reach zero only after several
+/// retries, so a short recovery ignores them. Must match the labels in the core's `in_flight`.
 const UNACKED_RECV_LABELS: [&str; 2] = ["RECVs without RECVACK", "bytes of unacknowledged RECVs"];
 
 impl<M: SimStateMachine> World<M> {
-    /// Clients that are gone, and of which the server has not heard, are noticed: what waits for them is for nobody.
+    /// Closes the server side of connections whose client disappeared without notice, so that their buffers are
+    /// released.
     pub(super) fn close_dead_conns(&mut self) {
         if self.runtime.is_some() {
-            // Nobody looks into its shards.
+            // The shards of the production runtime are not checked for leftovers.
             return;
         }
         for conn in 0..self.conns.len() as ConnIx {
@@ -36,9 +38,11 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A channel that may owe something is in memory, although nobody has asked for it since the start (INV-14).
+    /// Checks that every dirty channel is loaded, even if no request has used it since the node started, because it may
+    /// have undelivered messages (INV-14).
     pub(super) fn check_dirty_channels_loaded(&mut self) {
-        // One that could not be read waits until it is wanted. Several nodes are compared instead.
+        // A channel that failed to load stays unloaded until it is needed. In a cluster, the convergence check replaces
+        // this one.
         let had_read_errors =
             self.history.faults.iter().any(|(kind, ..)| matches!(kind, FaultKind::LoadError | FaultKind::ReadError));
         let ([node], None, false) = (&self.nodes[..], &self.runtime, had_read_errors) else { return };
@@ -48,11 +52,14 @@ impl<M: SimStateMachine> World<M> {
                 && node.process.shards.iter().all(|sim_shard| sim_shard.machine.channel_status(key).is_none())
         });
         if let Some(key) = unloaded {
-            self.report_violation("INV-14", format!("{} may owe something, and nobody sees to it", key.id));
+            self.report_violation(
+                "INV-14",
+                format!("channel {} may have undelivered messages, but no shard has loaded it", key.id),
+            );
         }
     }
 
-    /// Looks again and again until every shard is at rest.
+    /// Polls until every shard is idle, and reports a violation if that takes too long.
     pub(super) fn check_idle(&mut self) {
         self.recovery.idle_check_started_at =
             if self.recovery.idle_check_started_at == 0 { self.now } else { self.recovery.idle_check_started_at };
@@ -74,17 +81,21 @@ impl<M: SimStateMachine> World<M> {
         if leftovers.is_empty() {
             return self.check_stream_buffers(is_long_recovery);
         }
-        // Where two rows are a page much takes long; but it ends.
+        // With pages of two rows, cleanup can be slow. Wait longer while the disks still change.
         let is_progressing =
             self.poll_row_counts_changed() && self.now < self.recovery.idle_check_started_at + 10 * IDLE_CHECK_TIMEOUT;
         if is_progressing || self.now < self.recovery.idle_check_started_at + IDLE_CHECK_TIMEOUT {
             return self.schedule(SEC / 2, Event::Check { stage: 6 });
         }
-        self.report_violation("IDLE", format!("nobody wants anything, and there are still {}", leftovers.join(", ")));
+        self.report_violation(
+            "IDLE",
+            format!("the workload has stopped, but the server is not idle: {}", leftovers.join(", ")),
+        );
         self.phase = Phase::Finished;
     }
 
-    /// The registries of all nodes name each connection that was let in and is open once, and none that has ended (INV-25 to 27).
+    /// Checks that the presence registries contain each open, logged-in connection exactly once, and no closed
+    /// connection (INV-25 to INV-27). Describes the first mismatch, if any.
     fn find_registry_mismatch(&self) -> Option<String> {
         if self.runtime.is_some() {
             return None;
@@ -97,25 +108,28 @@ impl<M: SimStateMachine> World<M> {
         (0..).zip(self.conns.iter().zip(entries)).find_map(|(conn, (c, entries))| {
             let open = c.server_open && c.incarnation == self.incarnation(c.node);
             let allowed = usize::from(open && c.logged_in && !c.closing)..=usize::from(open);
-            let state = if open { "open" } else { "ended" };
+            let state = if open { "open" } else { "closed" };
             (!allowed.contains(&entries))
-                .then(|| format!("{entries} entries in registries for the {state} {}", self.history.show_conn(conn)))
+                .then(|| format!("{entries} registry entries for the {state} {}", self.history.show_conn(conn)))
         })
     }
 
-    /// Lists of which the rows are still to go, as the disk of a node alone has them.
+    /// Describes the obsolete lists that a standalone node has not deleted yet. Returns `None` if there are none, or in
+    /// a cluster.
     fn obsolete_lists_left(&self) -> Option<String> {
         let [_] = &self.nodes[..] else { return None };
         Some(self.max_row_count(keys::table::OBSOLETE_LIST))
             .filter(|count| *count > 0)
-            .map(|count| format!("{count} lists on the disk that have to go"))
+            .map(|count| format!("{count} obsolete lists on disk"))
     }
 
-    /// Commands of which users do not have the rows yet, where there are most.
+    /// Returns the highest number of outbox rows on any node. Each is a membership change that has not reached its
+    /// user's row yet.
     pub(super) fn outbox_row_count(&self) -> usize {
         self.max_row_count(keys::table::OUTBOX)
     }
 
+    /// Returns the highest number of rows that any node has in `table`.
     fn max_row_count(&self, table: u8) -> usize {
         let count_on_disk = |disk: &Disk| {
             let count_in_slot = |[a, b]: [u8; 2]| disk.rows(Family::Meta, &[a, b, table], &[a, b, table + 1]).count();
@@ -124,7 +138,8 @@ impl<M: SimStateMachine> World<M> {
         self.nodes.iter().map(|node| count_on_disk(&node.storage.disk)).max().unwrap_or(0)
     }
 
-    /// What messages that were being written have in memory goes when nobody adds to them for long.
+    /// Finishes the run. After a long recovery, first checks that the buffered text of inactive streamed messages is
+    /// evicted.
     fn check_stream_buffers(&mut self, is_long_recovery: bool) {
         let bytes: usize =
             self.nodes.iter().flat_map(|node| &node.process.shards).map(|s| s.machine.stream_bytes()).sum();
@@ -137,7 +152,7 @@ impl<M: SimStateMachine> World<M> {
         } else {
             self.report_violation(
                 "IDLE",
-                format!("{bytes} bytes of text are in memory that nobody has added to for long"),
+                format!("{bytes} bytes of streamed text are still in memory after the stream idle timeout"),
             );
             self.phase = Phase::Finished;
         }

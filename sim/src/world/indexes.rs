@@ -1,4 +1,5 @@
-//! The rows of a disk agree with each other whenever it is looked at: indexes name what is in the logs, and nothing else.
+//! Checks that the indexes on a disk are consistent with its channel logs: every message has its index rows, and there
+//! are no other index rows.
 
 use super::World;
 use super::ground_truth::{channel_head_by_key, channel_log_by_key, channels_on_disk};
@@ -9,15 +10,16 @@ use wukong_core::ids::{ChannelNo, SlotId, slot_of};
 use wukong_core::store::rows::{Counter, DedupRow, MessageLocation, RowFormat};
 use wukong_core::store::{Family, keys};
 
-/// What a sender has in a log.
+/// The messages of one sender in one channel log.
 #[derive(Debug, Default)]
 struct SenderSeqs {
     seqs: Vec<u64>,
-    /// The last one that their row has to know: what is above the head row's commit index is read again by whoever takes it up.
+    /// The lowest seq that the sender row may hold. The row may omit messages above the head row's high watermark,
+    /// because these are read again when the channel is loaded.
     min_last_seq: u64,
 }
 
-/// Why a row has to be there.
+/// The message that requires an index row, for use in violation messages.
 struct RowOrigin<'a> {
     kind: &'static str,
     channel: &'a str,
@@ -31,7 +33,8 @@ impl std::fmt::Display for RowOrigin<'_> {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// In the end, and at each crash.
+    /// Checks the indexes of all nodes at the end of a run. The indexes of a single node are also checked whenever it
+    /// crashes.
     pub fn check_all_indexes(&mut self) {
         (0..self.nodes.len()).for_each(|n| self.check_indexes(n));
     }
@@ -41,12 +44,12 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         match self.verify_indexes(n) {
-            Ok(rows) => *self.coverage.hits.entry("index rows judged").or_default() += rows,
+            Ok(rows) => *self.coverage.hits.entry("index rows checked").or_default() += rows,
             Err(message) => self.report_violation("INDEX", format!("n{n} {message}")),
         }
     }
 
-    /// The log of this row is on its way out.
+    /// Returns `true` if the index row belongs to an obsolete log, which is being deleted.
     fn is_obsolete_index_row(&self, n: usize, key: &Bytes, value: &Bytes) -> bool {
         let slot = SlotId(u16::from_be_bytes([key[0], key[1]]));
         let channel_no = if key[2] == keys::table::MESSAGE_ID {
@@ -57,6 +60,8 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].storage.disk.row(Family::Raft, &keys::obsolete_log(slot, channel_no)).is_some()
     }
 
+    /// Compares the index rows of node `n` with its logs. Returns the number of rows checked, or a description of the
+    /// first mismatch.
     fn verify_indexes(&self, n: usize) -> Result<u64, String> {
         let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
         let channels = channels_on_disk(disk, slots);
@@ -72,13 +77,14 @@ impl<M: SimStateMachine> World<M> {
                 let expected_seq = deleted.first_outside(seq + 1);
                 seq = r.seq;
                 if seq > expected_seq {
-                    return Err(format!("{}: {seq} where {expected_seq} is due", channel.id));
+                    return Err(format!("{}: gap in the log: found seq {seq}, expected {expected_seq}", channel.id));
                 }
                 let origin = |kind| RowOrigin { kind, channel: &channel.id, seq };
                 if !r.client_msg_no.is_empty() {
                     let row = DedupRow { seq, message_id: r.message_id, payload_hash: r.sent_hash() };
                     let key = keys::dedup(slot, channel_no, &r.from_uid, &r.client_msg_no);
-                    // A resend that was cut from the log again has taken the key of a deleted message with it.
+                    // A resend may have overwritten the dedup row of a deleted message. If the resend was then
+                    // truncated, the row is gone.
                     let may_be_missing = deleted.contains(seq) && disk.row(Family::Index, &key).is_none();
                     if !may_be_missing {
                         expected.insert(key, (row.to_bytes(), origin("dedup row")));
@@ -88,7 +94,7 @@ impl<M: SimStateMachine> World<M> {
                 expected.insert(key, (MessageLocation { channel_no, seq }.to_bytes(), origin("id row")));
                 if !r.audience().is_empty() {
                     if seq > head.audience_to {
-                        return Err(format!("the head row does not know of the {}", origin("audience")));
+                        return Err(format!("`audience_to` in the head row does not cover the {}", origin("audience")));
                     }
                     for uid in r.audience().iter().map(|uid| uid.as_str()).chain(["", &r.from_uid]) {
                         expected
@@ -102,7 +108,7 @@ impl<M: SimStateMachine> World<M> {
                 sender.seqs.push(seq);
             }
             if deleted.last() > 0 {
-                // The row of a sender outlives their messages.
+                // A sender row remains after the sender's messages are deleted.
                 let (from, to) = keys::index_range(slot, keys::table::SENDER, channel_no);
                 for (key, _) in disk.rows(Family::Index, &from, &to) {
                     senders.entry(key.clone()).or_default().seqs.extend(deleted.runs().iter().cloned().flatten());
@@ -117,11 +123,14 @@ impl<M: SimStateMachine> World<M> {
             if key.get(2) == Some(&keys::table::SENDER) {
                 let last_seq = Counter::decode(&row.value).map_or(0, |c| c.value);
                 if !senders.get(key).is_some_and(|s| last_seq >= s.min_last_seq && s.seqs.contains(&last_seq)) {
-                    return Err(format!("sender row {key:?} says {last_seq}, the log {:?}", senders.get(key)));
+                    return Err(format!(
+                        "sender row {key:?} has last seq {last_seq}, but the log has {:?}",
+                        senders.get(key)
+                    ));
                 }
             } else if expected.get(key).is_none_or(|(value, _)| *value != row.value) {
                 let description = expected.get(key).map_or("nothing".to_owned(), |(_, origin)| origin.to_string());
-                return Err(format!("an index row differs from its log: {key:?}, should be {description}"));
+                return Err(format!("index row {key:?} does not match the log: expected {description}"));
             } else {
                 matched += 1;
             }

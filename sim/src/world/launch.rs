@@ -1,4 +1,5 @@
-//! How a world begins: the node, its clients, the fault episodes.
+//! Builds a `World` from a scenario: boots the nodes, creates the clients and backends, and schedules the steps and
+//! faults.
 
 use super::node_links::NodeLink;
 use super::process::Node;
@@ -21,15 +22,17 @@ use wukong_core::ids::channel::MANAGER_UID;
 use wukong_proto::Text;
 
 impl<M: SimStateMachine> World<M> {
+    /// Creates a `World` in which the simulator runs the shards. Boots the nodes and schedules the first events.
     #[must_use]
     pub fn new(scenario: Scenario, options: RunOptions) -> Self {
         Self::with_runtime(scenario, options, None)
     }
 
-    /// With a shell that runs the shards, if there is one.
+    /// Creates a `World` whose shards are run by the production runtime if `runtime` is `Some`, and by the simulator
+    /// otherwise.
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
-        // No receivers are attached to the production shell, and no back end that deletes.
+        // Hook receivers and the retention workload are not supported under the production runtime.
         let scenario = if runtime.is_some() {
             Scenario { retention: <_>::default(), ..scenario.without_hooks() }
         } else {
@@ -40,7 +43,7 @@ impl<M: SimStateMachine> World<M> {
         let mut key_rng = fork("client keys");
         let nodes = usize::from(scenario.node.nodes);
         let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| NodeLink::new(a, b)));
-        // One clock runs as the scenario says, the others in between.
+        // Node 0 has the scenario's full clock drift. The other nodes drift less, in alternating directions.
         let drift = |n: usize| {
             scenario.run.drift * (nodes - n) as i64 / nodes as i64 * if n.is_multiple_of(2) { 1 } else { -1 }
         };
@@ -99,14 +102,15 @@ impl<M: SimStateMachine> World<M> {
         self.history.has_deletes = self.scenario.faults.iter().any(|f| f.kind == FaultKind::DeleteChannel);
         self.history.fault_free =
             self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook) && self.scenario.node.shard_delay.0 == 0;
-        // Each process stands still in this way once.
+        // The delayed start pauses one shard once per process.
         self.history.pause_max = self.scenario.node.shard_delay.0;
         self.history.shard_msg_latency_max = self.scenario.time.shard_msg.1;
         let config = self.shard_config(0, 0);
         self.history.output_buffer_limits = (config.outbound_lagging as u64, config.outbound_max as u64);
         let is_reduced = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;
         self.history.conversations_max = is_reduced.then_some(config.conversations_max as usize);
-        // As drawn: pages of lists and snapshots are small in other worlds, too, and hold up no message.
+        // Use the scenario's page sizes, not those in `config`. Other settings also shrink list and snapshot pages, but
+        // these do not delay messages.
         (self.history.page_sizes, self.history.shards) = (self.scenario.node.page_sizes(), self.scenario.node.shards);
         (self.history.shard_output_buffer_max, self.history.rate_limits) =
             (config.output_buffer_max as u64, config.user_limits);
@@ -156,7 +160,7 @@ impl<M: SimStateMachine> World<M> {
         if self.scenario.populations.is_empty() && self.scenario.steps.is_empty() {
             self.heap.push(self.scenario.run.length.0, Event::Check { stage: 0 });
         }
-        // Something must end the active phase of a script.
+        // This event ends the active phase even if a scripted run has no other events left.
         let end = self.scenario.run.length.0;
         self.heap.push(end, Event::Check { stage: 0 });
     }
@@ -205,12 +209,13 @@ impl<M: SimStateMachine> World<M> {
         }
         *self.coverage.populations.entry(p.kind).or_default() += 1;
         for (u, user) in users.iter().enumerate() {
-            // Neighbours on a ring, so that both sides of a channel speak.
+            // Peers are neighbors on a ring, so that both users of a person channel send messages.
             let n = users.len();
             let peers: Vec<UserIx> = (1..=p.peers as usize)
                 .map(|d| users[(u + d.div_ceil(2) * if d % 2 == 0 { n - 1 } else { 1 }) % n])
                 .collect();
-            // Scripts are for as many as there may be: whoever leaves has another device that listens.
+            // Scripted users get the maximum number of devices, so that another device receives while the sending one
+            // reconnects.
             let devices_min = if p.scripted_sends > 0 { u64::from(p.devices.max(1)) } else { 1 };
             for dev in 0..rng.between(devices_min, u64::from(p.devices.max(1))) {
                 let flag = if rng.chance(500) { dev as u8 % 3 } else { 0 };
@@ -233,7 +238,7 @@ impl<M: SimStateMachine> World<M> {
         self.add_impostors(index, p, &users);
     }
 
-    /// Some say that they are one of the users, or the manager, and keep trying.
+    /// Adds devices that repeatedly try to log in as one of `users`, or as the manager, without a valid token.
     fn add_impostors(&mut self, index: usize, p: &Population, users: &[UserIx]) {
         for n in 0..p.impostors {
             let poses_as_user = self.scenario.node.token_auth && n % 3 != 1;
@@ -248,14 +253,15 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A user of a population; the first ones are visitors.
+    /// Returns the user with this number in a population, and registers it if necessary. The lowest numbers are
+    /// visitors.
     pub(crate) fn population_user(&mut self, population: usize, number: u32) -> UserIx {
         let p = &self.scenario.populations[population];
         let suffix = if number * 1000 < p.visitors * p.users { "___vstr" } else { "" };
         self.history.intern_user(&format!("p{population}u{number}{suffix}"))
     }
 
-    /// The back ends of the run, and what each is concerned with.
+    /// Creates the scenario's backends, each with the users and groups of its population.
     fn add_backends(&mut self) {
         for (index, config) in self.scenario.backends.clone().iter().enumerate() {
             let population = config.population as usize;
@@ -273,7 +279,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn set_initial_tokens(&mut self) {
-        // Of the visitors every other one needs none.
+        // Every second visitor logs in without a token.
         let is_tokenless = |user: UserIx| user % 2 == 1 && is_visitor(&self.history.users[user as usize]);
         let devices = self.devices.iter().filter(|d| !d.is_impostor && !is_tokenless(d.user));
         let mut logins: Vec<(UserIx, u8)> = devices.map(|d| (d.user, d.flag)).collect();

@@ -1,4 +1,9 @@
-//! The world of `sim`: shards, disk, clocks, streams and clients under one event heap. No executor, no threads.
+//! The discrete-event simulation behind `sim`. One event heap drives the shards, disks, clocks, network and clients,
+//! without an async executor or threads.
+//!
+//! A run has an active phase with workload and faults, a recovery phase without faults, and final checks (see
+//! `Phase`). Unless stated otherwise, times and durations are nanoseconds of simulated time, and `n` is an index into
+//! `World::nodes`.
 
 pub mod client;
 pub mod cluster;
@@ -39,167 +44,242 @@ use wukong_core::ids::OpId;
 use wukong_core::store::Load;
 use wukong_core::{Completion, Input};
 
-/// Users come to the end of their scripts within this, behind the part with faults.
+/// Extra time that devices get to finish their scripts after the scenario's run length, in nanoseconds.
 const SCRIPT_TIMEOUT: u64 = 120 * SEC;
 
-/// What waits in the heap. Events of a process name its incarnation; those of an earlier one mean nothing.
+/// An event in the simulation's event heap.
+///
+/// Events for a process carry its incarnation. They are ignored if that process has ended in the meantime.
 #[derive(Debug)]
 pub enum Event {
-    /// A shard handles what arrived.
+    /// A shard runs one turn of its event loop.
     Turn {
+        /// Index of the node.
         node: usize,
+        /// Index of the shard within the node.
         shard: u8,
+        /// Incarnation of the process that the event is for.
         incarnation: u64,
     },
-    /// `poll_timeout` has passed.
+    /// The deadline that a shard returned from `poll_timeout` is reached.
     Wake {
+        /// Index of the node.
         node: usize,
+        /// Index of the shard within the node.
         shard: u8,
+        /// Incarnation of the process that the event is for.
         incarnation: u64,
     },
-    /// An input arrives at a shard.
+    /// An input arrives in the inbox of a shard.
     Arrive {
+        /// Index of the node.
         node: usize,
+        /// Index of the shard within the node.
         shard: u8,
+        /// Incarnation of the process that the event is for.
         incarnation: u64,
+        /// The input to deliver.
         input: Input,
     },
-    /// A load is answered from the disk as it is then.
+    /// A load is executed against the current contents of the disk, and completes.
     LoadDone {
+        /// Index of the node.
         node: usize,
+        /// Index of the shard that started the load.
         shard: u8,
+        /// Incarnation of the process that the event is for.
         incarnation: u64,
+        /// Operation ID to report in the completion.
         op: OpId,
+        /// The queries to execute.
         load: Load,
     },
+    /// The disk sync in progress finishes, unless the disk is stalled.
     SyncDone {
+        /// Index of the node.
         node: usize,
+        /// Incarnation of the process that the event is for.
         incarnation: u64,
     },
+    /// The periodic timer that syncs lazily written batches fires.
     LazySync {
+        /// Index of the node.
         node: usize,
+        /// Incarnation of the process that the event is for.
         incarnation: u64,
     },
-    /// The head of a stream arrives at the server, or at the client.
+    /// The oldest item in flight from a client arrives at the server.
     DeliverToServer {
+        /// The connection that carries the item.
         conn: ConnIx,
     },
+    /// The oldest item in flight from the server arrives at a client.
     DeliverToClient {
+        /// The connection that carries the item.
         conn: ConnIx,
     },
-    /// The kernel took bytes.
+    /// The kernel reports to the shard that it has accepted written bytes.
     WriteCredit {
+        /// The connection that was written to.
         conn: ConnIx,
     },
-    /// The server closes what the core asked for.
+    /// The server closes a socket, as requested by the core.
     ServerClose {
+        /// The connection to close.
         conn: ConnIx,
     },
-    /// A device does something of its own accord.
+    /// A device runs its next scripted or random action.
     DeviceAction {
+        /// Index of the device.
         device: u32,
+        /// The device's timer generation when the event was scheduled.
         timer_generation: u32,
     },
-    /// A device connects if it still wants to.
+    /// A device connects, if it still wants a connection.
     Reconnect {
+        /// Index of the device.
         device: u32,
+        /// The device's timer generation when the event was scheduled.
         timer_generation: u32,
     },
+    /// The ping timer of a device fires.
     Ping {
+        /// Index of the device.
         device: u32,
+        /// The connection to ping. The event is ignored if the device no longer uses it.
         conn: ConnIx,
     },
+    /// A `step` line of the scenario runs, or a frozen connection resumes reading.
     ScenarioStep {
+        /// Index into `Scenario::steps`, or `u32::MAX - conn` to unfreeze connection `conn`.
         index: u32,
     },
+    /// A token is stored through the API.
     SetToken {
+        /// Index into `World::pending_tokens`.
         index: u32,
     },
-    /// A call that is made until it is done.
+    /// A retried API call is checked, and attempted again if necessary.
     PollRetriedCall {
+        /// Index into `World::retried_calls`.
         index: u32,
     },
-    /// A back end does something.
+    /// A backend runs its next random action.
     BackendAction {
+        /// Index into `World::backends`.
         index: usize,
     },
-    /// A list changes, whatever else the back end does.
+    /// A backend changes the members of a random group, in addition to its regular actions.
     ChangeMembers,
-    /// The operator looks at dead letters.
+    /// The operator lists the dead letters.
     OperatorAction,
-    /// The back end that deletes does something.
+    /// The retention workload runs its next action.
     RetentionAction,
-    /// All connections of a population break.
+    /// All logged-in connections of a population are aborted.
     ReconnectStorm {
+        /// Index of the population.
         population: usize,
     },
+    /// A device retries a message that was rejected with a transient error.
     Resend {
+        /// Index of the device.
         device: u32,
+        /// The message to send again.
         intent: wukong_check::history::IntentIx,
     },
+    /// A fault of the scenario starts or ends.
     Fault {
+        /// Index into `Scenario::faults`.
         index: u32,
+        /// `true` if the fault ends, `false` if it starts.
         is_end: bool,
     },
-    /// A rolling restart has come to this node.
+    /// A rolling restart continues with the next node.
     RollingRestart {
+        /// Index of the node to restart. Equals the number of nodes when all have been restarted.
         node: usize,
+        /// Minimum time between two restarts, in nanoseconds.
         interval: u64,
     },
-    /// The armed crash waited long enough.
+    /// An armed crash fires, because its trigger did not occur in time.
     CrashDeadline {
+        /// Index of the node.
         node: usize,
+        /// ID of the armed crash. The event is ignored if that crash is no longer armed.
         crash_id: u64,
     },
-    /// The process exits (after a halt or a stop) or starts.
+    /// A process exits after a halt or a graceful shutdown.
     Exit {
+        /// Index of the node.
         node: usize,
+        /// Incarnation of the process that exits.
         incarnation: u64,
     },
+    /// A node starts a new process.
     Boot {
+        /// Index of the node.
         node: usize,
+        /// Incarnation of the previous process.
         incarnation: u64,
     },
+    /// A stage of the recovery or of the final checks runs.
     Check {
+        /// Number of the stage. See `World::run_check_stage`.
         stage: u8,
     },
-    /// Two nodes try to connect.
+    /// Two nodes try to connect to each other.
     Dial {
+        /// Index into `World::node_links`.
         link: usize,
     },
+    /// One end of a link is notified that the connection is established.
     LinkUp {
+        /// Index into `World::node_links`.
         link: usize,
+        /// The connection that was established (see `NodeLink::session`).
         session: u64,
+        /// The end to notify: 0 or 1.
         side: usize,
     },
+    /// One end of a link is notified that the connection has ended.
     LinkDown {
+        /// Index into `World::node_links`.
         link: usize,
+        /// The connection that ended (see `NodeLink::session`).
         session: u64,
+        /// The end to notify: 0 or 1.
         side: usize,
     },
+    /// A frame arrives at the other end of a link.
     LinkFrame {
+        /// Index into `World::node_links`.
         link: usize,
+        /// The end that sent the frame: 0 or 1.
         side: usize,
+        /// The frame with its session and class.
         packet: Packet,
     },
-    /// Nothing was heard of the other end for long.
+    /// The connection of a link times out, if the link is still partitioned.
     LinkTimeout {
+        /// Index into `World::node_links`.
         link: usize,
+        /// The connection that the timeout applies to (see `NodeLink::session`).
         session: u64,
     },
 }
 
-/// How a run is observed.
+/// Options that control how a run is checked and logged.
 #[derive(Clone, Copy, Debug)]
 pub struct RunOptions {
-    /// Gather the history and judge it.
+    /// `true` to record the history and check it with the oracles.
     pub oracles: bool,
-    /// Print events with these numbers.
+    /// Inclusive range of input numbers for which inputs, outputs and the event log are printed. `None` prints nothing.
     pub print: Option<(u64, u64)>,
-    /// Tell what happens between these times, ns.
+    /// Inclusive range of simulated time, in nanoseconds, for which the event log is printed. `None` prints nothing.
     pub event_log: Option<(u64, u64)>,
-    /// Keep the trace hash every so many events; 0 = never.
+    /// Number of inputs between two checkpoints of the trace hash. 0 disables checkpoints.
     pub checkpoint_interval: u64,
+    /// The deliberate bug to enable in the core, if any.
     #[cfg(feature = "mutants")]
     pub mutant: Option<wukong_core::mutants::Mutant>,
 }
@@ -217,7 +297,7 @@ impl Default for RunOptions {
     }
 }
 
-/// Generators, one per purpose.
+/// Independent random number generators, one per purpose, so that a change in one area does not affect the others.
 #[derive(Clone, Debug)]
 pub struct Rngs {
     net: Rng,
@@ -225,82 +305,99 @@ pub struct Rngs {
     disk: Rng,
     turn: Rng,
     fault: Rng,
+    /// Generator for client and backend choices that do not belong to a single device or backend.
     pub clients: Rng,
 }
 
-/// The phases of a run.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Clients and faults.
+    /// The workload runs and faults are injected.
     Active,
-    /// Faults ended; clients reconnect and get their answers.
+    /// All faults have ended. Clients reconnect and wait for their outstanding responses.
     Recovering,
-    /// Final checks are under way.
+    /// The final reads and checks are running.
     Checking,
+    /// The run is over.
     Finished,
 }
 
-/// One run.
+/// The complete state of one simulation run. `M` is the state machine of a shard.
 pub struct World<M> {
+    /// Simulated time since the start of the run, in nanoseconds.
     pub now: u64,
     heap: EventHeap<Event>,
+    /// The scenario that is being run.
     pub scenario: Scenario,
+    /// Controls checking and logging.
     pub options: RunOptions,
+    /// The random number generators, derived from the scenario's seed.
     pub rng: Rngs,
+    /// The simulated hosts. A standalone server has one.
     pub nodes: Vec<Node<M>>,
-    /// None: the heap runs the shards.
+    /// Adapter to the production runtime, if that runs the shards. `None` if the simulator runs them.
     pub runtime: Option<runtime_adapter::RuntimeAdapter>,
+    /// One link for each pair of nodes.
     pub node_links: Vec<NodeLink>,
     in_flight_msgs: shard_msgs::InFlightMsgs,
     pub(crate) replicas: replicas::ReplicaTracker,
-    /// By slot: the nodes that have a replica of it.
+    /// The nodes that have a replica of each slot, indexed by slot.
     placement: Vec<Vec<usize>>,
-    /// Faults in force that have everybody pause.
+    /// Number of active `idle` faults. The workload is paused while this is not 0.
     idle_faults: u32,
-    /// Latency between nodes is this many times higher.
+    /// Multiplier for the latency between nodes. 1 unless a `slow-net` fault is active.
     latency_factor: u64,
-    /// By fault: the nodes that it hit.
+    /// The nodes that each started fault affects, indexed like `Scenario::faults`.
     fault_targets: Vec<Vec<usize>>,
+    /// All client connections of the run, including closed ones, indexed by `ConnIx`.
     pub conns: Vec<ClientConn>,
+    /// All simulated devices. Those from the scenario's `device` lines come first.
     pub devices: Vec<Device>,
     key_pairs: Vec<KeyPair>,
-    /// Tokens to store again after a refusal: user, device flag, token.
+    /// Arguments of scheduled `SetToken` calls: user, device flag and token. Entries are never removed.
     pub pending_tokens: Vec<(wukong_check::history::UserIx, u8, wukong_proto::Text)>,
-    /// Calls that are made until they are done.
+    /// API calls that are retried until they complete. Entries are never removed.
     pub retried_calls: Vec<client::channel_setup::RetriedCall>,
-    /// Everybody was connected once: scripts begin.
+    /// `true` once all devices were logged in and all groups were created, which starts the scripts.
     pub(crate) scripts_started: bool,
+    /// The simulated backends, indexed like `Scenario::backends`.
     pub backends: Vec<client::backend::BackendState>,
     pub(crate) operator: hooks::Operator,
     pub(crate) retention: retention::RetentionWorkload,
+    /// The record of the run that the oracles check afterward.
     pub history: History,
+    /// Counters for the situations that the run has reached.
     pub coverage: Coverage,
+    /// The current phase of the run.
     pub phase: Phase,
     last_crash_id: u64,
-    /// Highest acknowledged seq of each channel.
+    /// Highest acknowledged seq of each channel, indexed by `ChannelIx`.
     acked_seqs: Vec<u64>,
     recovery: recovery::RecoveryState,
-    /// Found while running, before the oracles judge.
+    /// Violations found during the run, before the oracles check the history. Holds at most 20.
     pub violations: Vec<Violation>,
+    /// Hash of all inputs and outputs of the shards, used to verify determinism.
     pub trace: TraceHash,
-    /// Only what clients see.
+    /// Hash of only the behavior that is visible to clients.
     pub visible_trace: TraceHash,
+    /// Values of `trace`, taken every `RunOptions::checkpoint_interval` inputs.
     pub checkpoints: Vec<u64>,
-    /// Inputs handled by machines.
+    /// Number of inputs that the shards have handled.
     pub inputs: u64,
+    /// Number of events taken from the event heap.
     pub heap_events: u64,
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Runs until the run is over.
+    /// Processes events until the run is finished or no event is left.
     pub fn run(&mut self) {
         while self.phase != Phase::Finished && self.step() {}
     }
 
-    /// One event; false when nothing is left.
+    /// Processes the next event. Returns `false` if no event is left.
     pub fn step(&mut self) -> bool {
         let Some((at, event)) = self.heap.pop() else { return false };
-        debug_assert!(at >= self.now, "time runs backwards");
+        debug_assert!(at >= self.now, "simulated time must not go backward");
         self.now = at;
         self.heap_events += 1;
         self.dispatch(event);
@@ -310,6 +407,8 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
+    /// Returns `true` once the run length has passed and the shards have handled the scenario's minimum number of
+    /// inputs. Unfinished scripts and missing inputs extend the phase, but only for a limited time.
     fn is_active_phase_over(&self) -> bool {
         let length = self.scenario.run.length.0;
         if self.now < length || (self.now < length + SCRIPT_TIMEOUT && self.has_unfinished_script()) {
@@ -357,7 +456,7 @@ impl<M: SimStateMachine> World<M> {
             Event::LinkDown { link, session, side } => self.on_link_down(link, session, side),
             Event::LinkFrame { link, side, packet } => self.on_link_frame(link, side, packet),
             Event::LinkTimeout { link, session } => self.on_link_timeout(link, session),
-            // Of an earlier process.
+            // Ignore stale events of a process that has ended.
             Event::Turn { .. }
             | Event::Wake { .. }
             | Event::Arrive { .. }
@@ -369,23 +468,25 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Schedules `event` to occur after `delay` nanoseconds.
     pub(crate) fn schedule(&mut self, delay: u64, event: Event) {
         self.heap.push(self.now + delay, event);
     }
 
-    /// Whether somebody wants to read what happens now.
+    /// Returns `true` if the current time or input number is in a range that the options select for printing.
     pub(crate) fn is_event_log_enabled(&self) -> bool {
         let within = |range: Option<(u64, u64)>, at| range.is_some_and(|(from, to)| (from..=to).contains(&at));
         within(self.options.event_log, self.now) || within(self.options.print, self.inputs)
     }
 
-    /// A line of the story, behind the number of the last input and the time.
+    /// Prints a line of the event log, if enabled, prefixed with the number of the last input and the time.
     pub(crate) fn log_event(&self, message: std::fmt::Arguments<'_>) {
         if self.is_event_log_enabled() {
             println!("{} {:.6}s {message}", self.inputs, self.now as f64 / 1e9);
         }
     }
 
+    /// Logs `event` and, if the oracles are enabled, appends it to the history.
     pub(crate) fn record_event(&mut self, event: HistoryEvent) {
         self.log_event(format_args!("{event:?}"));
         if self.options.oracles {
@@ -400,13 +501,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// What the calendar of a process shows, for timestamps.
+    /// Returns the wall clock time of node `n` in Unix milliseconds.
     #[must_use]
     pub fn wall_ms(&self, n: usize) -> u64 {
         self.nodes[n].clock.now(self.now).wall.0
     }
 
-    /// The range of true time a timeout of the core may be late or early by, given pauses.
+    /// Returns how early or late a timeout of the core may fire, in nanoseconds, given the pauses so far.
     #[must_use]
     pub fn timeout_slack(&self) -> u64 {
         2 * SEC + self.history.pause_max
@@ -418,7 +519,7 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Adds the counters of the machines that still run.
+    /// Adds the counters of all running shards to `coverage`. Call this once, at the end of the run.
     pub fn collect_coverage(&mut self) {
         self.collect_counters();
     }

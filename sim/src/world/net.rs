@@ -1,4 +1,7 @@
-//! Streams between clients and shards: first in first out, cut anywhere, slow, broken, or not read.
+//! Simulates the connections between clients and shards.
+//!
+//! Each direction is a FIFO stream with random latency. Client data can be split at any byte, connections can break,
+//! and clients can stop reading.
 
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
@@ -16,29 +19,34 @@ use wukong_core::output::Frames;
 use wukong_core::{CloseCause, Input, Transport};
 use wukong_proto::Frame;
 
-/// Bytes that a shell reads at once.
+/// Maximum number of bytes that the runtime reads from a socket at once.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
-/// Oracles know shards by one number: those of different nodes have different ones.
+/// Returns an ID for a shard that is unique across all nodes, for use by the oracles.
 pub const fn global_shard_id(node: usize, shard: u8) -> u8 {
     (node as u8) << 4 | shard
 }
 
-/// The same of processes.
+/// Returns an ID for a process that is unique across all nodes, for use by the oracles.
 pub const fn global_process_id(node: usize, incarnation: u64) -> u64 {
     (node as u64) << 32 | incarnation
 }
 
-/// Something the server is about to have read completely.
+/// Marks the end of a frame in a client's byte stream, so that the simulator knows when the server has read the whole
+/// frame.
 #[derive(Clone, Copy, Debug)]
 pub enum InputMarker {
+    /// A SEND for this intent.
     Send(IntentIx),
+    /// A RECVACK for this message ID.
     RecvAck(i64),
+    /// A PING.
     Ping,
-    /// The client breaks the protocol or says goodbye: what follows is not read.
+    /// A DISCONNECT or a protocol violation. The server ignores everything after it.
     End,
 }
 
+/// An item in flight from a client to the server.
 #[derive(Clone, Debug)]
 enum ToServer {
     Open,
@@ -46,83 +54,104 @@ enum ToServer {
     Fin,
 }
 
+/// An item in flight from the server to a client.
 #[derive(Clone, Debug)]
 pub enum ToClient {
+    /// The decoded frames of one write.
     Frames(Vec<Frame>),
+    /// The server has closed the connection.
     Fin,
 }
 
-/// One connection, both ends.
+/// Both ends of a client connection.
 #[derive(Clone, Debug)]
 pub struct ClientConn {
+    /// Index of the device that opened the connection.
     pub device: u32,
+    /// Index of the node that the client connected to.
     pub node: usize,
+    /// The shard that owns the connection.
     pub shard: u8,
-    /// Process it belongs to.
+    /// Incarnation of the server process that owns the connection.
     pub incarnation: u64,
-    /// The client still holds it.
+    /// `true` while the client's end is open.
     pub client_open: bool,
-    /// The shard was told of it and not of its end.
+    /// `true` between sending `ConnOpened` and `ConnClosed` to the shard.
     pub server_open: bool,
-    /// The core asked for the close.
+    /// `true` once the core has requested the close.
     pub closing: bool,
+    /// The protocol version of the client.
     pub version: u8,
-    /// It speaks JSON-RPC.
+    /// `true` if the client uses JSON-RPC.
     pub json: bool,
-    /// Error responses that are due for what its client broke.
+    /// Number of JSON-RPC error responses that are still expected for malformed requests.
     pub expected_errors: u32,
+    /// `true` once the server has written a successful CONNACK.
     pub logged_in: bool,
+    /// The session's encryption keys. `None` before the login, and for JSON-RPC.
     pub keys: Option<Keys>,
-    /// The client's side of the binary protocol, from CONNECT on.
+    /// The client's state for the binary protocol. `None` before CONNECT, and for JSON-RPC.
     pub session: Option<Box<Session>>,
+    /// `true` while the client does not read from its socket.
     pub frozen: bool,
-    /// Inputs of it that the shard has left in the socket.
+    /// Number of inputs of this connection that the shard has deferred.
     pub deferred_inputs: u32,
-    /// Its CONNECT carried a token that was never stored.
+    /// `true` if CONNECT carried a token that was never stored.
     pub wrong_token: bool,
-    /// When the shard last heard of it.
+    /// Time at which the shard last read from the connection, in nanoseconds.
     pub last_input_at: u64,
-    /// After the end of what the server reads.
+    /// `true` once the server has read an `InputMarker::End`.
     pub input_ended: bool,
     to_server: VecDeque<ToServer>,
+    /// Arrival time of the newest item in `to_server`. Later items must not arrive earlier.
     last_server_arrival: u64,
     to_client: VecDeque<ToClient>,
+    /// Arrival time of the newest item in `to_client`. Later items must not arrive earlier.
     last_client_arrival: u64,
-    /// Arrivals that found a client that does not read.
+    /// Number of items that arrived while the client was frozen.
     deferred_arrivals: u32,
+    /// Bytes that the kernel still accepts while the client does not read.
     socket_buffer_free: u64,
-    /// Written, not taken by the kernel.
+    /// Bytes that the server has written but the kernel has not accepted.
     blocked_bytes: u64,
-    /// Written, and not credited by the last write; credited since.
+    /// Bytes that were written but not yet credited back to the shard, as of the last write.
     uncredited_bytes: u64,
+    /// Bytes that were credited back to the shard (`ConnDrained`) since the last write.
     credited_bytes: u64,
-    /// Bytes written to it, and those that the kernel has reported as taken.
+    /// Total bytes that the server has written.
     server_written: u64,
+    /// Total bytes that the kernel has reported as accepted.
     server_drained: u64,
-    /// The writes that were not reported whole: when, and up to which byte.
+    /// Writes that are not fully drained yet, each with its time and its end offset in the stream.
     undrained_writes: VecDeque<(u64, u64)>,
+    /// Bytes that the kernel has accepted and that the next `WriteCredit` event reports.
     pending_credit: u32,
     credit_scheduled: bool,
+    /// Markers that the server has not reached yet, each with its end offset in the client's stream.
     markers: VecDeque<(u64, InputMarker)>,
+    /// Total bytes that the client has sent.
     client_written: u64,
+    /// Total bytes that the shard has read.
     server_read: u64,
     client_buffer: BytesMut,
 }
 
 impl ClientConn {
-    /// Bytes written to it that its shard was not told to have left.
+    /// Returns the number of written bytes that have not been reported to the shard as drained.
     fn buffered_bytes(&self) -> u64 {
         self.uncredited_bytes.saturating_sub(self.credited_bytes)
     }
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// How the bytes of a link travel. The production shell is given streams alone.
+    /// Returns the transport of a connection: TCP for even indexes, WebSocket for odd ones. Under the production
+    /// runtime, all connections use TCP.
     pub(crate) const fn transport(&self, conn: ConnIx) -> Transport {
         if conn.is_multiple_of(2) || self.runtime.is_some() { Transport::Tcp } else { Transport::WebSocket }
     }
 
-    /// A device opens a connection; its first bytes may follow at once.
+    /// Opens a connection for a device, which can send data immediately. Returns `None` if the chosen node does not
+    /// accept connections.
     pub(crate) fn open_conn(&mut self, device: u32) -> Option<ConnIx> {
         let n = self.pick_node_for_device(device)?;
         if !self.is_up(n) || self.nodes[n].process.stopping {
@@ -192,7 +221,7 @@ impl<M: SimStateMachine> World<M> {
         Some(ix)
     }
 
-    /// Bytes that a kernel takes for a client that does not read.
+    /// Returns the number of bytes that the kernel buffers for a client that does not read.
     fn socket_buffer_size(&self) -> u64 {
         let size = self.scenario.node.lag_threshold().map_or(64 * 1024, |lag_threshold| lag_threshold / 2);
         size.min(self.scenario.node.shard_output_buffer_max() / 4) as u64
@@ -221,19 +250,19 @@ impl<M: SimStateMachine> World<M> {
         self.heap.push(at, Event::DeliverToClient { conn });
     }
 
-    /// The buffer a client encodes into; `flush_to_server` sends it.
+    /// Returns the buffer into which the client encodes frames. `flush_to_server` sends its contents.
     pub(crate) fn client_buffer(&mut self, conn: ConnIx) -> &mut BytesMut {
         &mut self.conns[conn as usize].client_buffer
     }
 
-    /// What the bytes written so far end with.
+    /// Places `marker` at the end of the bytes that the client has encoded so far.
     pub(crate) fn add_marker(&mut self, conn: ConnIx, marker: InputMarker) {
         let c = &mut self.conns[conn as usize];
         let end = c.client_written + c.client_buffer.len() as u64;
         c.markers.push_back((end, marker));
     }
 
-    /// Sends what was encoded, cut into chunks now and then.
+    /// Sends the contents of the client buffer, sometimes split at random positions.
     pub(crate) fn flush_to_server(&mut self, conn: ConnIx) {
         let is_websocket = self.transport(conn) == Transport::WebSocket;
         let c = &mut self.conns[conn as usize];
@@ -245,7 +274,7 @@ impl<M: SimStateMachine> World<M> {
         let mut bytes = c.client_buffer.split().freeze();
         c.client_written += bytes.len() as u64;
         if c.json && is_websocket {
-            // A message arrives whole, and its end means something.
+            // Do not split a WebSocket message, because its boundary is significant for JSON-RPC.
             if !bytes.is_empty() {
                 self.send_to_server(conn, ToServer::Bytes(bytes));
             }
@@ -301,7 +330,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// In the end: connections that should have been closed as idle, and were not.
+    /// Records the connections that are still open at the end of the run although they have exceeded the idle timeout.
     pub(crate) fn record_idle_conns(&mut self) {
         for conn in 0..self.conns.len() as ConnIx {
             let c = &self.conns[conn as usize];
@@ -320,7 +349,8 @@ impl<M: SimStateMachine> World<M> {
         let c = &mut self.conns[conn as usize];
         c.server_open = false;
         let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
-        // Once the core has asked for the close nothing more is read; a broken connection may lose what was not.
+        // After the core has requested the close, nothing more is read. A broken connection may also lose its unread
+        // bytes.
         let closing = c.closing;
         if closing || self.rng.net.chance(300) {
             self.discard_unread_bytes(n, shard, conn_id);
@@ -328,7 +358,8 @@ impl<M: SimStateMachine> World<M> {
         self.deliver_input(n, shard, Input::ConnClosed { conn: conn_id, cause });
     }
 
-    /// The machine is about to handle an input: what it then knows of clients.
+    /// Updates the history and the connection state just before a shard handles `input`. `conn` is the client
+    /// connection that the input belongs to, if any.
     pub(super) fn observe_input(&mut self, n: usize, shard: u8, conn: Option<ConnIx>, input: &Input) {
         self.observe_link_input(n, shard, input);
         match (input, conn) {
@@ -366,7 +397,7 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             (Input::ConnOpened { .. }, Some(conn)) => self.conns[conn as usize].last_input_at = self.now,
-            // The production shell numbers them itself.
+            // The production runtime assigns its own call IDs.
             (Input::Call { call, .. }, _)
                 if self.runtime.is_none() && call.0 < crate::world::retention::FIRST_CALL_ID =>
             {
@@ -394,7 +425,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The server wrote: decoded frames travel to the client, credit comes back when the kernel took the bytes.
+    /// Sends the decoded `frames` of a server write to the client, and returns credit to the shard when the kernel has
+    /// accepted the bytes. `chunks` is the encoded data, and `bytes` is its length.
     pub(super) fn transmit_frames(&mut self, conn: ConnIx, chunks: &Frames, mut frames: Vec<Frame>, bytes: u32) {
         let c = &mut self.conns[conn as usize];
         let info = &mut self.history.conns[conn as usize];
@@ -432,7 +464,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The same of all open connections.
+    /// Returns the sum of `ClientConn::buffered_bytes` over all open connections.
     pub(super) fn total_buffered_bytes(&self) -> u64 {
         let is_open = |c: &&ClientConn| c.incarnation == self.incarnation(c.node) && c.server_open && !c.closing;
         self.conns.iter().filter(is_open).map(ClientConn::buffered_bytes).sum()
@@ -451,7 +483,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The kernel, or the client, took so many bytes more.
+    /// Records that the kernel or the client has accepted `bytes` more bytes.
     pub(super) fn record_drained(&mut self, conn: ConnIx, bytes: u32) {
         let c = &mut self.conns[conn as usize];
         c.server_drained += u64::from(bytes);
@@ -477,11 +509,12 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The core asked for the close: what was written goes first.
+    /// Handles `Output::Close`. The socket is closed after a delay, so that data that is already written goes out
+    /// first.
     pub(super) fn on_close_output(&mut self, conn_id: ConnId, reason: CloseReason) {
         let conn = conn_id.0 as ConnIx;
         let Some(c) = self.conns.get_mut(conn as usize) else {
-            self.report_violation("CONN", format!("Close for connection {conn_id}, which never was"));
+            self.report_violation("CONN", format!("Close for unknown connection {conn_id}"));
             return;
         };
         if c.closing {
@@ -516,7 +549,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The client, or its network, ends the connection. `heard`: the server learns of it.
+    /// Ends a connection on the client side. If `server_notified` is `false`, the server gets no FIN, as after a
+    /// network failure.
     pub(crate) fn abort_conn(&mut self, conn: ConnIx, server_notified: bool) {
         let c = &mut self.conns[conn as usize];
         if !c.client_open {
@@ -531,18 +565,18 @@ impl<M: SimStateMachine> World<M> {
         self.on_client_disconnected(conn);
     }
 
-    /// The process at its other end is the one that runs.
+    /// Returns `true` if the server process that owns the connection is still running.
     fn is_conn_process_alive(&self, conn: ConnIx) -> bool {
         let c = &self.conns[conn as usize];
         self.is_alive(c.node, c.incarnation)
     }
 
-    /// Every shard of every node was told that space is low.
+    /// Returns `true` if all nodes are up and all their shards were notified that disk space is low.
     fn is_space_low_everywhere(&self) -> bool {
         self.nodes.iter().all(|node| node.process.up && node.process.space_low)
     }
 
-    /// The process died: every connection of it breaks.
+    /// Breaks all client connections of node `n` after its process has ended.
     pub(super) fn break_all_conns(&mut self, n: usize) {
         let incarnation = self.nodes[n].process.incarnation;
         for conn in 0..self.conns.len() as ConnIx {
@@ -555,11 +589,12 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             self.record_event(HistoryEvent::ConnBroken { conn });
-            // What the kernel had taken may still arrive.
+            // The FIN is queued, so data that the kernel had accepted may still arrive before it.
             self.send_to_client(conn, ToClient::Fin);
         }
     }
 
+    /// Makes the client stop reading (`on`) or resume reading.
     pub(crate) fn set_frozen(&mut self, conn: ConnIx, on: bool) {
         let c = &mut self.conns[conn as usize];
         if c.frozen == on || !c.client_open {
@@ -573,7 +608,7 @@ impl<M: SimStateMachine> World<M> {
         let buffer_size = self.socket_buffer_size();
         let c = &mut self.conns[conn as usize];
         let deferred_arrivals = std::mem::take(&mut c.deferred_arrivals);
-        // Everything that waited is taken at once.
+        // The client reads all buffered data at once.
         c.pending_credit += c.blocked_bytes as u32;
         c.blocked_bytes = 0;
         c.socket_buffer_free = buffer_size;

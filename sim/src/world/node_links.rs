@@ -1,5 +1,8 @@
-//! Links between nodes: a connection per pair with a stream per direction and class, each first in first out. A connection that
-//! ends takes along what is under way; both ends hear of it, each at its own time, and then of the next one.
+//! Simulates the links between nodes.
+//!
+//! Each pair of nodes has one connection, with one FIFO stream per direction and link class. When a connection ends,
+//! all frames in flight are lost. The two ends are notified independently, and are later notified of the next
+//! connection.
 
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
@@ -11,40 +14,52 @@ use wukong_core::Input;
 use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, PeerProcess};
 use wukong_core::limits::{LINK_BULK_WINDOW, LINK_STALL_TIMEOUT};
 
-/// A frame on its way.
+/// A frame in flight between two nodes.
 #[derive(Clone, Debug)]
 pub struct Packet {
+    /// The connection on which the frame was sent. The frame is lost if that connection ends.
     pub session: u64,
+    /// The stream that carries the frame.
     pub class: LinkClass,
+    /// The encoded frame.
     pub frame: Bytes,
 }
 
-/// The pair `ends[0] < ends[1]`. Side 0 is the first; direction 0 goes from it to the other.
+/// The link between two nodes.
+///
+/// Side 0 is the node with the lower index. Direction 0 goes from side 0 to side 1, and direction 1 goes back.
 #[derive(Clone, Debug)]
 pub struct NodeLink {
+    /// Indexes of the two nodes, in ascending order.
     pub endpoints: [usize; 2],
-    /// Rises with each connection.
+    /// Number of the current or most recent connection. Incremented for each new connection.
     pub session: u64,
-    /// There is a connection; whether each side was told of it.
+    /// `true` while a connection exists.
     pub(crate) up: bool,
+    /// For each side, whether it was notified of the current connection.
     pub(crate) notified_up: [bool; 2],
-    /// The process at the other end, as each side was told.
+    /// For each side, the incarnation of the peer that was last reported to it.
     pub(crate) peer_incarnation: [u64; 2],
-    /// Cuts in force, by direction.
+    /// Number of active partitions in each direction.
     pub(crate) partitions: [u32; 2],
-    /// The same of class Mail alone, and what waits behind them.
+    /// Number of active faults in each direction that block only shard messages.
     pub(crate) shard_msg_blocks: [u32; 2],
+    /// Shard message frames that are held back by `shard_msg_blocks`, for each direction.
     blocked_shard_msgs: [Vec<Packet>; 2],
+    /// New frames do not arrive before this time, in nanoseconds. Set by a `delay` fault.
     pub stalled_until: u64,
+    /// Arrival time of the newest frame for each direction and class. Later frames must not arrive earlier.
     pub(crate) last_arrivals: [[u64; LinkClass::ALL.len()]; 2],
+    /// Frames that are held back by a partition, for each direction.
     pub(crate) blocked_packets: [VecDeque<Packet>; 2],
-    /// Bytes of snapshots on this connection, by direction.
+    /// Snapshot bytes sent on the current connection, for each direction.
     bulk_bytes: [usize; 2],
-    /// The last connection whose ends agreed to close it.
+    /// The last session that both ends closed by agreement.
     reset_session: u64,
 }
 
 impl NodeLink {
+    /// Creates a disconnected link between nodes `a` and `b`, where `a < b`.
     #[must_use]
     pub fn new(a: usize, b: usize) -> Self {
         Self {
@@ -70,11 +85,18 @@ impl NodeLink {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// The wire of two nodes, and which side of it the first is.
+    /// Returns the index of the link between nodes `a` and `b`, and the side that `a` is on.
+    ///
+    /// # Panics
+    /// Panics if `a` equals `b`, or if either node does not exist.
     #[must_use]
     pub fn link_between(&self, a: usize, b: usize) -> (usize, usize) {
         let endpoints = [a.min(b), a.max(b)];
-        let index = self.node_links.iter().position(|l| l.endpoints == endpoints).expect("two nodes");
+        let index = self
+            .node_links
+            .iter()
+            .position(|l| l.endpoints == endpoints)
+            .expect("a link exists between any two different nodes");
         (index, usize::from(a > b))
     }
 
@@ -89,7 +111,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A connection, if there can be one.
+    /// Establishes a connection, unless one exists, the link is partitioned, or a node is down.
     pub(super) fn dial(&mut self, link: usize) {
         let l = &mut self.node_links[link];
         if l.up || l.is_partitioned() || !l.endpoints.iter().all(|n| self.nodes[*n].process.up) {
@@ -102,7 +124,7 @@ impl<M: SimStateMachine> World<M> {
         let session = l.session;
         for side in 0..2 {
             let at = self.now + self.rng.net.around(self.scenario.time.link.0);
-            // Nothing arrives before the end knows of the connection.
+            // No frame may arrive before the receiving end is notified of the connection.
             self.node_links[link].last_arrivals[1 - side] = [at; LinkClass::ALL.len()];
             self.heap.push(at, Event::LinkUp { link, session, side });
         }
@@ -128,7 +150,7 @@ impl<M: SimStateMachine> World<M> {
         self.deliver_to_all_shards(local, &Input::PeerUp { peer });
     }
 
-    /// An end hears that a connection is over, unless it knows of a newer one.
+    /// Notifies one side that a connection has ended, unless that side already knows of a newer connection.
     pub(super) fn on_link_down(&mut self, link: usize, session: u64, side: usize) {
         let l = &mut self.node_links[link];
         if l.session != session && l.notified_up[side] {
@@ -149,7 +171,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The connection is over; the ends hear of it within `after` ns.
+    /// Ends the current connection and notifies each end within `delay_max` nanoseconds. If `redial` is set, schedules
+    /// a new connection.
     pub(super) fn break_link(&mut self, link: usize, delay_max: u64, redial: bool) {
         let l = &mut self.node_links[link];
         if !l.up {
@@ -170,7 +193,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A shard finds its link of no use.
+    /// Handles a request from a shard of node `n` to reset its link to node `to`. A reset without a recent fault or
+    /// overload is a violation.
     pub(super) fn on_peer_reset(&mut self, n: usize, to: usize, incarnation: Incarnation) {
         let (link, side) = self.link_between(n, to);
         if self.node_links[link].notified_up[side] && self.node_links[link].peer_incarnation[side] == incarnation.0 {
@@ -178,7 +202,10 @@ impl<M: SimStateMachine> World<M> {
             let since = self.now.saturating_sub(LINK_STALL_TIMEOUT.as_nanos() as u64);
             let had_recent_fault = self.history.faults.iter().any(|(.., end)| *end >= since);
             if self.node_links[link].up && !had_recent_fault && self.history.overloaded_within(since, self.now) == 0 {
-                self.report_violation("LINK", format!("n{n} gave up its link to n{to}, and nothing was wrong"));
+                self.report_violation(
+                    "LINK",
+                    format!("n{n} reset its link to n{to} without a recent fault or overload"),
+                );
             }
             let l = &mut self.node_links[link];
             if l.up && !l.is_partitioned() {
@@ -235,7 +262,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Nothing passes from `a` to `b` any more, or again.
+    /// Starts (`on`) or ends a partition that blocks all frames from `a` to `b`.
     pub(super) fn set_partition(&mut self, a: usize, b: usize, on: bool) {
         let (link, side) = self.link_between(a, b);
         let l = &mut self.node_links[link];
@@ -265,7 +292,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// No mail passes from `a` to `b` any more, or again. Only the shards can notice that.
+    /// Starts (`on`) or stops blocking shard messages from `a` to `b`. The link stays up, so only the shards can detect
+    /// this fault.
     pub(super) fn set_shard_msgs_blocked(&mut self, a: usize, b: usize, on: bool) {
         let (link, side) = self.link_between(a, b);
         let l = &mut self.node_links[link];
@@ -276,14 +304,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Nothing was heard for long: the ends give the connection up.
+    /// Ends the connection if the link is still partitioned, because the ends have received nothing for too long.
     pub(super) fn on_link_timeout(&mut self, link: usize, session: u64) {
         if self.node_links[link].session == session && self.node_links[link].is_partitioned() {
             self.break_link(link, 500 * MS, false);
         }
     }
 
-    /// The process `n` is gone.
+    /// Ends all connections of node `n` after its process has ended.
     pub(super) fn break_all_links(&mut self, n: usize) {
         for other in (0..self.nodes.len()).filter(|o| *o != n) {
             let link = self.link_between(n, other).0;

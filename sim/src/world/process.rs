@@ -1,4 +1,5 @@
-//! The server process: its shards, their turns, their clocks; crash and start.
+//! Simulates the server process of a node: starts its shards, runs their turns, executes their outputs, and handles
+//! crashes and restarts.
 
 use super::cluster::node_index;
 use super::deferred_inputs::DeferredInputs;
@@ -26,44 +27,52 @@ use wukong_core::time::Instant;
 use wukong_core::{BootInfo, Completion, Effect, Input, Output, ShardConfig};
 use wukong_proto::Text;
 
-/// Of every cluster here.
+/// The ID of every simulated cluster.
 pub const CLUSTER_ID: u128 = 42;
-/// Settled channels are compared this often.
+/// Interval between anti-entropy rounds, which compare quiesced channels across replicas.
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(8);
-/// The same after something is new.
+/// Delay before an anti-entropy round after a leader change or a peer's reconnection.
 const ANTI_ENTROPY_DELAY: Duration = Duration::from_secs(2);
-/// Longer than any run.
+/// A duration longer than any run, used to disable a timer.
 const NEVER: Duration = Duration::from_secs(1_000_000);
 
-/// Bytes of answers to what a client says in one turn.
+/// Allowance for the responses to everything that one client sends in one turn, in bytes.
 const TURN_RESPONSE_BYTES: usize = 24 * 1024;
 
-/// A shard and what waits before it.
+/// A shard's state machine with its input queues and scheduling state.
 pub struct SimShard<M> {
+    /// The state machine under test.
     pub machine: M,
-    /// With the time at which each arrived.
+    /// Inputs that the shard has not read yet, each with its arrival time in nanoseconds.
     pub inbox: VecDeque<(u64, Input)>,
-    /// New work that the shard did not want yet.
+    /// Inputs that the shard has deferred because of backpressure.
     pub deferred: DeferredInputs,
+    /// `true` if a `Turn` event for the shard is in the event heap.
     pub turn_scheduled: bool,
+    /// Time of the earliest scheduled `Wake` event, in nanoseconds, or `u64::MAX` if there is none.
     pub wake_at: u64,
+    /// The shard runs no turn before this time, in nanoseconds.
     pub paused_until: u64,
+    /// `true` once the shard has reported that it halted after a failed write.
     pub halted: bool,
-    /// It was told that space is low.
+    /// `true` if the shard was notified that disk space is low.
     pub space_low: bool,
-    /// It said so after its last turn.
+    /// `true` if the shard reported that it was ready after its last turn.
     pub ready: bool,
-    /// So many messages it had taken from pages by then, for connections that lag.
+    /// Value of the shard's `recvs_caught_up` counter after its last turn. It counts the messages read from the log for
+    /// lagging connections.
     pub recvs_caught_up: u64,
-    /// The nodes with which it was told that it is linked, each with its process.
+    /// The peers to which the shard was told it is linked, as node index and incarnation.
     pub linked_peers: Vec<(usize, u64)>,
-    /// Loads that the shard has started and whose completion it has not handled yet.
+    /// Number of loads that the shard has started and whose completion it has not handled yet.
     loads_in_flight: u32,
-    /// Since when every turn has ended with `Pages::loads` loads in flight, ns. `None`: the last turn did not.
+    /// Time since which every turn has ended with the maximum number of loads in flight (`PageSizes::loads`), in
+    /// nanoseconds. `None` if the last turn ended below the maximum.
     throttled_since: Option<u64>,
 }
 
 impl<M> SimShard<M> {
+    /// Wraps a newly started state machine, with empty queues and no scheduled turn.
     #[must_use]
     pub fn new(machine: M) -> Self {
         Self {
@@ -83,14 +92,14 @@ impl<M> SimShard<M> {
         }
     }
 
-    /// A turn may be scheduled although one waits already; the second finds nothing to do.
+    /// Allows another turn to be scheduled even if one is already in the event heap. The extra turn is harmless.
     pub(super) const fn allow_turn(&mut self) {
         self.turn_scheduled = false;
     }
 }
 
 impl<M: SimStateMachine> SimShard<M> {
-    /// The shard wants this now.
+    /// Returns `true` if the shard currently accepts `input`, that is, if it applies no backpressure to it.
     pub fn accepts(&self, input: &Input) -> bool {
         let wants_bytes = match input {
             Input::ConnReceived { conn, .. } => self.machine.wants_bytes(*conn),
@@ -99,7 +108,8 @@ impl<M: SimStateMachine> SimShard<M> {
         self.machine.wants_input() && wants_bytes
     }
 
-    /// Where the first input left before is that the shard wants now; those of one connection keep their order.
+    /// Returns the queue key of the oldest deferred input that the shard accepts now, or `None` if there is none. The
+    /// inputs of one connection stay in order.
     pub fn next_deferred(&self) -> Option<Option<ConnId>> {
         if self.deferred.is_empty() || !self.machine.wants_input() {
             return None;
@@ -108,19 +118,24 @@ impl<M: SimStateMachine> SimShard<M> {
     }
 }
 
-/// The process of the node.
+/// The server process of a node.
 pub struct Process<M> {
+    /// The shards of the process. Empty while the process is down.
     pub shards: Vec<SimShard<M>>,
+    /// `true` while the process is running.
     pub up: bool,
-    /// Counts starts; the incarnation.
+    /// Number of times that the node has started. The first process has incarnation 1.
     pub incarnation: u64,
+    /// `true` once a graceful shutdown has started.
     pub stopping: bool,
-    /// When mail of each pair of shards arrived last, so that it stays in order.
+    /// Arrival time of the newest shard message for each pair of shards, used to keep the messages in order. Indexed by
+    /// `from * shard_count + to`.
     last_msg_arrivals: Vec<u64>,
-    /// Pushes on their way between shards, per channel number of `truth`: lowest seqs.
+    /// Channel and seq of each stored message that is being pushed between shards.
     pub pushes_in_flight: Vec<(wukong_check::history::ChannelIx, u64)>,
+    /// `true` if an `Exit` event is scheduled because the process halted or finished its shutdown.
     pub exit_pending: bool,
-    /// All shards were told that space is low.
+    /// `true` if all shards were notified that disk space is low.
     pub space_low: bool,
 }
 
@@ -139,21 +154,27 @@ impl<M> Default for Process<M> {
     }
 }
 
-/// A machine of the world: what outlives its processes, and the one that runs.
+/// A simulated host: the current server process, and the state that survives restarts.
 pub struct Node<M> {
+    /// The host's monotonic and wall clocks.
     pub clock: Clock,
+    /// The host's disk and storage thread.
     pub storage: Storage,
+    /// The running process, or the previous one while the node is down.
     pub process: Process<M>,
+    /// The crash that is waiting for its trigger, if any.
     pub armed_crash: Option<ArmedCrash>,
-    /// After so many more RECVs, of any channel or of groups, it stands still for so long.
+    /// The `hang` fault that is waiting for its trigger, if any: the number of RECVs left, which RECVs count, and the
+    /// duration of the stall in nanoseconds.
     pub(super) armed_hang: Option<(u32, Trigger, u64)>,
-    /// Slots that it serves, as far as anybody noticed.
+    /// The slots that the node led when its leadership was last recorded.
     pub(super) served_slots: Vec<SlotId>,
-    /// Where things are on its disk.
+    /// Cached locations of the channel logs on the node's disk.
     pub(super) log_locations: LogLocationCache,
 }
 
 impl<M> Node<M> {
+    /// Creates a node that is down and has an empty disk. `drift` is the drift of its clock in parts per million.
     #[must_use]
     pub fn new(drift: i64) -> Self {
         Self {
@@ -169,7 +190,7 @@ impl<M> Node<M> {
 }
 
 impl<M: SimStateMachine> Node<M> {
-    /// Whether it leads and serves a slot.
+    /// Returns `true` if the node is up, leads `slot` and serves requests for it.
     #[must_use]
     pub fn serves(&self, slot: SlotId) -> bool {
         let sim_shard = self.process.shards.get(usize::from(shard_of(slot, self.process.shards.len() as u8).0));
@@ -177,42 +198,52 @@ impl<M: SimStateMachine> Node<M> {
     }
 }
 
-/// A crash that waits for its moment.
+/// A crash that fires after a given number of trigger events.
 #[derive(Clone, Copy, Debug)]
 pub struct ArmedCrash {
+    /// Unique ID, which a `CrashDeadline` event must match.
     pub id: u64,
+    /// The kind of event to count.
     pub trigger: Trigger,
+    /// Number of trigger events that still pass before the one that causes the crash.
     pub remaining: u32,
+    /// Determines which unsynced writes survive the crash.
     pub keep: CrashSurvival,
+    /// Time until the node restarts, in nanoseconds.
     pub downtime: u64,
 }
 
 impl<M: SimStateMachine> World<M> {
+    /// Returns `true` if node `n` is up and its process has this incarnation.
     pub(super) fn is_alive(&self, n: usize, incarnation: u64) -> bool {
         self.nodes[n].process.up && self.nodes[n].process.incarnation == incarnation
     }
 
+    /// Returns `true` if the process of node `n` is running.
     #[must_use]
     pub fn is_up(&self, n: usize) -> bool {
         self.nodes[n].process.up
     }
 
+    /// Returns the incarnation of the current or most recent process of node `n`.
     #[must_use]
     pub fn incarnation(&self, n: usize) -> u64 {
         self.nodes[n].process.incarnation
     }
 
+    /// Returns the status of each shard of node `n`. Empty if the node is down.
     #[must_use]
     pub fn shard_statuses(&self, n: usize) -> Vec<crate::state_machine::ShardStatus> {
         self.nodes[n].process.shards.iter().map(|s| s.machine.status()).collect()
     }
 
-    /// The same of all nodes.
+    /// Returns the status of each shard of all running nodes.
     #[must_use]
     pub fn all_shard_statuses(&self) -> Vec<crate::state_machine::ShardStatus> {
         (0..self.nodes.len()).flat_map(|n| self.shard_statuses(n)).collect()
     }
 
+    /// Starts a new process on node `n`, with the next incarnation.
     pub(super) fn boot(&mut self, n: usize) {
         let incarnation = self.nodes[n].process.incarnation + 1;
         self.nodes[n].clock.restart(self.now);
@@ -224,7 +255,7 @@ impl<M: SimStateMachine> World<M> {
             let boot = BootInfo { store: self.node_replica(n).store, incarnation: Incarnation(incarnation) };
             match M::start(self.shard_config(n, shard), boot, seed, now) {
                 Ok(machine) => shards.push(SimShard::new(machine)),
-                Err(e) => self.report_violation("BOOT", format!("the shard refused to start: {e}")),
+                Err(e) => self.report_violation("BOOT", format!("failed to start shard: {e}")),
             }
         }
         let last_msg_arrivals = vec![0; usize::from(shard_count).pow(2)];
@@ -262,6 +293,7 @@ impl<M: SimStateMachine> World<M> {
         Seed { keys: keys.bytes32(), jitter: jitter.bytes32() }
     }
 
+    /// Builds the configuration of one shard of node `n` from the scenario.
     pub fn shard_config(&self, n: usize, shard: u8) -> ShardConfig {
         let node = &self.scenario.node;
         let mut config = ShardConfig {
@@ -306,9 +338,11 @@ impl<M: SimStateMachine> World<M> {
             Size::Large => {}
         }
         if let Some(lag_threshold) = node.lag_threshold() {
-            // Who says much at once is answered at once, and whoever reads is to catch up even by pages of one message.
+            // The limit has headroom for the responses to a burst of requests. A client that reads must be able to
+            // catch up, even with pages of one message.
             (config.outbound_lagging, config.outbound_max) = (lag_threshold, 8 * lag_threshold + TURN_RESPONSE_BYTES);
-            // Where a message alone fills a page, somebody who reads may be behind by more.
+            // If one message can fill a page, a reading client may fall further behind, so keep the default limit in
+            // that case.
             if self.scenario.populations.iter().all(|p| p.payload as usize <= lag_threshold) {
                 config.missed_max = (lag_threshold / 64).max(256);
             }
@@ -320,7 +354,7 @@ impl<M: SimStateMachine> World<M> {
         config
     }
 
-    /// What the shards of several nodes are told besides.
+    /// Adds the settings that apply only to a cluster of several nodes.
     fn add_cluster_config(&self, config: &mut ShardConfig) {
         let node = &self.scenario.node;
         config.replicas = (0..self.nodes.len()).map(|n| self.node_replica(n)).collect();
@@ -337,14 +371,15 @@ impl<M: SimStateMachine> World<M> {
         }
         if node.log_entries > 0 {
             (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
-            // Small chunks take long where thousands of members never connect.
+            // Tiny snapshot chunks would take too long for groups with thousands of offline members.
             config.page_sizes.snapshot = if self.scenario.groups.iter().any(|g| g.offline > 0) { 100 } else { 3 };
         }
     }
 
+    /// Logs an observation from a shard of node `n`, and reports a violation if it indicates a bug.
     pub(super) fn on_observation(&mut self, n: usize, observation: &Observation) {
         if !matches!(observation, Observation::ShardMsgSent(..) | Observation::ShardMsgReceived(_)) {
-            self.log_event(format_args!("n{n} notes {observation:?}"));
+            self.log_event(format_args!("n{n} reports {observation:?}"));
         }
         match observation {
             Observation::ShardMsgSent(trace, batch) => {
@@ -366,11 +401,14 @@ impl<M: SimStateMachine> World<M> {
             Observation::ShardLinkFailed { node, fault } if *fault != ShardLinkFault::Stall => {
                 self.report_violation(
                     "SHARD-MSG",
-                    format!("n{n} gave up its mail with n{}: {fault:?}", node_index(*node)),
+                    format!("the shard link from n{n} to n{} failed: {fault:?}", node_index(*node)),
                 );
             }
             Observation::PeerFrameInvalid { node, error } => {
-                self.report_violation("LINK", format!("n{n} cannot read what n{} sent: {error:?}", node_index(*node)));
+                self.report_violation(
+                    "LINK",
+                    format!("n{n} received an invalid frame from n{}: {error:?}", node_index(*node)),
+                );
             }
             Observation::SlotRestored { slot, at_boot, .. } => {
                 self.replicas.restored_at.insert((*slot, n), self.now);
@@ -385,7 +423,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// An input arrives; the shard handles it in its next turn.
+    /// Queues `input` for the next turn of a shard, or forwards it to the production runtime.
     pub(crate) fn deliver_input(&mut self, n: usize, shard: u8, input: Input) {
         if self.forward_input_to_runtime(n, shard, &input) {
             return;
@@ -396,7 +434,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Makes sure that a turn is coming.
+    /// Schedules a turn of the shard after a random delay, unless one is already scheduled.
     pub(super) fn schedule_turn(&mut self, n: usize, shard: u8) {
         if self.runtime.is_some() {
             return;
@@ -417,7 +455,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule_turn(n, shard);
     }
 
-    /// Handles a seeded number of inputs, then drains the outputs.
+    /// Runs one turn of a shard: handles a random number of inputs, then executes all outputs.
     pub(super) fn run_turn(&mut self, n: usize, shard: u8) {
         let ix = usize::from(shard);
         let paused_until = self.nodes[n].process.shards[ix].paused_until;
@@ -432,7 +470,8 @@ impl<M: SimStateMachine> World<M> {
             self.nodes[n].process.shards[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
         let inputs_max = u64::from(self.scenario.time.inputs);
         let mut remaining = if inputs_max > 1 { self.rng.turn.between(1, inputs_max) } else { 1 };
-        // A deadline that is due comes before or after what arrived; sometimes one comes early.
+        // A due deadline is handled randomly before or after the other inputs. Occasionally, a spurious deadline is
+        // injected.
         let choice = self.rng.turn.below(64);
         let deadline_first = deadline_due && choice & 1 == 0;
         if deadline_first || choice == 63 {
@@ -449,7 +488,8 @@ impl<M: SimStateMachine> World<M> {
         self.drain_outputs(n, shard);
     }
 
-    /// What the shard reads next: what it left in a socket before, if it wants that now, else what arrived.
+    /// Returns the next input for a shard: a deferred input that it now accepts, or else one from its inbox. Inbox
+    /// inputs that it does not accept are deferred.
     fn next_input(&mut self, n: usize, shard: u8) -> Option<Input> {
         let ix = usize::from(shard);
         if let Some(key) = self.nodes[n].process.shards[ix].next_deferred() {
@@ -479,7 +519,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// One input enters a machine: the unit in which runs are measured.
+    /// Passes one input to the shard's state machine. The size of a run is measured in these inputs.
     fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
         self.inputs += 1;
         self.trace.add_u64(self.now);
@@ -504,7 +544,7 @@ impl<M: SimStateMachine> World<M> {
         sim_shard.machine.handle(now, input);
     }
 
-    /// Takes all outputs and carries them out; a crash may come between any two.
+    /// Executes all outputs of a shard. An armed crash can fire between any two outputs.
     fn drain_outputs(&mut self, n: usize, shard: u8) {
         let ix = usize::from(shard);
         let incarnation = self.nodes[n].process.incarnation;
@@ -534,7 +574,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule_wake(n, shard);
     }
 
-    /// Records for how long the shard has had as many loads in flight as it may.
+    /// Records the periods in which the shard has the maximum number of loads in flight.
     fn record_throttling(&mut self, n: usize, shard: u8) {
         let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
         if sim_shard.loads_in_flight >= self.history.page_sizes.loads {
@@ -544,7 +584,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// What a shard says of itself after a turn.
+    /// Checks and records the status of a shard after a turn, and schedules the process exit if the shard has halted or
+    /// all shards have stopped.
     pub(super) fn after_turn(&mut self, n: usize, shard: u8) {
         self.record_leadership_changes(n);
         self.check_replicas(n, shard);
@@ -554,13 +595,16 @@ impl<M: SimStateMachine> World<M> {
             self.record_cluster_status();
         }
         let output_buffer_max = self.scenario.node.shard_output_buffer_max();
-        // Sizes are compared in steps, of which each connection may keep one.
+        // The shard compares buffer sizes at a coarse granularity, so allow one extra unit per connection.
         if status.output_buffer_bytes > output_buffer_max + status.connections * (output_buffer_max >> 16).max(1)
             && !status.halted
         {
             self.report_violation(
                 "OUTPUT-BUFFER",
-                format!("{} bytes wait for the clients of shard {shard}", status.output_buffer_bytes),
+                format!(
+                    "the output buffers of shard {shard} hold {} bytes, which exceeds the limit",
+                    status.output_buffer_bytes
+                ),
             );
         }
         let sim_shard = &mut self.nodes[n].process.shards[ix];
@@ -616,7 +660,10 @@ impl<M: SimStateMachine> World<M> {
         let at = self.now + self.rng.shard_msg.between(low, high);
         let pair = usize::from(from) * self.nodes[n].process.shards.len() + usize::from(to.0);
         let Some(last) = self.nodes[n].process.last_msg_arrivals.get_mut(pair) else {
-            self.report_violation("SHARD-MSG", format!("shard {from} wrote to shard {to}, which does not exist"));
+            self.report_violation(
+                "SHARD-MSG",
+                format!("shard {from} sent a message to shard {to}, which does not exist"),
+            );
             return;
         };
         *last = (*last).max(at);
@@ -627,6 +674,8 @@ impl<M: SimStateMachine> World<M> {
         self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });
     }
 
+    /// Counts an event toward the armed crash of node `n`, and fires the crash when the count is reached.
+    /// `Trigger::Outputs` matches every call.
     pub(super) fn count_down_crash(&mut self, n: usize, trigger: Option<Trigger>) {
         let Some(armed) = &mut self.nodes[n].armed_crash else { return };
         if armed.trigger != Trigger::Outputs && trigger != Some(armed.trigger) {
@@ -640,7 +689,8 @@ impl<M: SimStateMachine> World<M> {
         self.fire_armed_crash(n);
     }
 
-    /// Syncs and acks are no outputs of their own; whoever sees one says so.
+    /// Counts an event that is not a separate output, such as a sync or a SENDACK, if the armed crash waits for exactly
+    /// this trigger.
     pub(super) fn count_down_crash_on(&mut self, n: usize, trigger: Trigger) {
         if self.nodes[n].armed_crash.is_some_and(|a| a.trigger == trigger) {
             self.count_down_crash(n, Some(trigger));
@@ -653,7 +703,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The process dies; a prefix of whole batches survives.
+    /// Kills the process of node `n` and schedules its restart after `downtime` nanoseconds. A prefix of whole batches
+    /// survives on disk; `keep` selects how long it is.
     pub(super) fn crash(&mut self, n: usize, keep: CrashSurvival, downtime: u64) {
         if !self.nodes[n].process.up {
             return;
@@ -696,7 +747,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(downtime.max(1), Event::Boot { node: n, incarnation });
     }
 
-    /// The process will end of itself within milliseconds: it halted, or stopped.
+    /// Schedules the process to exit within 3 ms, because it has halted or finished its shutdown.
     fn schedule_exit(&mut self, n: usize) {
         if !self.nodes[n].process.exit_pending {
             self.nodes[n].process.exit_pending = true;
@@ -706,6 +757,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Ends a process that has halted or is shutting down, and restarts it after a random downtime.
     pub(super) fn exit(&mut self, n: usize) {
         let downtime = self.rng.fault.between(50_000_000, 2_000_000_000);
         if self.nodes[n].process.stopping {
@@ -753,21 +805,23 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Drops what waits for a connection that broke: the bytes in the kernel are gone.
+    /// Drops the received bytes of a closed connection that the shard has not read yet, as the kernel would.
     pub(super) fn discard_unread_bytes(&mut self, n: usize, shard: u8, conn_id: wukong_core::ids::ConnId) {
         if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
             self.conns[conn_id.0 as usize].deferred_inputs -= sim_shard.deferred.discard_bytes(conn_id) as u32;
-            // Later bytes make no sense without the earlier ones.
+            // Drop the bytes in the inbox too, because they cannot be parsed without the earlier ones.
             sim_shard.inbox.retain(|(_, i)| !matches!(i, Input::ConnReceived { conn: c, .. } if *c == conn_id));
         }
     }
 }
 
-/// New work, and the end of a connection, which a shell notices when it reads.
+/// Returns `true` if backpressure can defer `input`. This applies to new work, and to the end of a connection, which
+/// the runtime only detects when it reads.
 pub(crate) const fn is_deferrable(input: &Input) -> bool {
     input.is_new_work() || matches!(input, Input::ConnClosed { .. })
 }
 
+/// Returns the client connection that `input` belongs to, if any.
 pub(crate) const fn conn_of(input: &Input) -> Option<ConnId> {
     match input {
         Input::ConnOpened { conn, .. }
@@ -778,6 +832,7 @@ pub(crate) const fn conn_of(input: &Input) -> Option<ConnId> {
     }
 }
 
+/// Returns the specific crash trigger that `output` counts toward, if any.
 pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
     match output {
         Output::Start { effect: Effect::Persist { .. }, .. } => Some(Trigger::Persists),
@@ -786,10 +841,10 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
     }
 }
 
-/// What a shard counted by its end.
+/// Adds the final counters of a shard to the coverage and the history.
 fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
     coverage.add_counters(counters);
     history.overload_refusals += counters.queue_refusals + counters.disk_refusals;
-    // That a forward found no room is no excuse: it is what `availability` looks for.
+    // A rejected forward does not count as overload, because the `availability` oracle has to detect it.
     history.overload_refusals -= if history.is_cluster() { counters.forwards_refused } else { 0 };
 }

@@ -1,4 +1,7 @@
-//! The quiet phase: faults end, clients come back and get their answers, then everything is read and checked.
+//! The recovery phase and the final checks of a run.
+//!
+//! All faults end, and clients reconnect and receive their outstanding responses. Then all data is read through the
+//! API, and the replicas and the memory use are checked. Each step is a stage of `Event::Check`.
 
 use super::ground_truth::last_stored_seq;
 use super::replicas::CONVERGENCE_TIMEOUT;
@@ -17,64 +20,72 @@ use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
 use wukong_core::limits::{RATE_LIMIT_PAUSE_MAX, SYNC_MESSAGES_MAX};
 use wukong_core::store::lists::ListKind;
 
-/// How long clients may take to get all their answers.
+/// Time that clients get to receive all outstanding responses, in nanoseconds.
 const RECOVERY_TIMEOUT: u64 = 240 * SEC;
-/// What is stored has been written to whoever is there within this.
+/// Idle time before the probe messages, in nanoseconds. All stored messages must reach the connected clients within it.
 const IDLE_BEFORE_PROBES: u64 = 6 * SEC;
-/// How long the final reads may take.
+/// Time limit for the final reads, in nanoseconds.
 const FINAL_READS_TIMEOUT: u64 = 60 * SEC;
-/// After that, everything stored has been delivered.
+/// Time after recovery within which all stored messages are delivered, in nanoseconds.
 const DELIVERY_WAIT: u64 = 8 * SEC;
-/// Long enough to settle a channel (10 s), evict it (60 s), and some.
+/// Time for an idle channel to quiesce (10 s) and be evicted (60 s), plus a margin, in nanoseconds.
 const EVICTION_WAIT: u64 = 100 * SEC;
 
-/// Of more users than this only so many read in one second: all at once would be refused as too many.
+/// Number of users that start their final reads per second. If all users of a large run read at once, the server would
+/// reject the reads as overload.
 const READERS_PER_SECOND: usize = 100;
 
-/// Where the quiet phase is.
+/// The progress of the recovery phase and the final checks. Times are in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryState {
     started_at: u64,
-    /// When all clients must have their answers.
+    /// Time by which all clients must have their responses.
     deadline: u64,
+    /// Index of the first final read in `History::calls`.
     first_final_read: usize,
+    /// Time at which the latest batch of final reads started.
     reads_started_at: u64,
-    /// So many users, and so many channels, have had their final reads.
+    /// Index of the next user, and of the next channel, whose final reads have to start.
     next_reader: usize,
+    /// `true` once all clients have recovered and the final checks have started.
     pub recovered: bool,
-    /// Since when nothing is owed to anybody.
+    /// Time since which the row counts on the disks have not changed, while waiting for convergence.
     rows_stable_since: Option<u64>,
-    /// Rows of each family on each disk at the last look.
+    /// Number of rows in each column family of each disk at the last poll.
     row_counts: Vec<usize>,
-    /// Nobody has said anything for a while.
+    /// `true` once the idle period before the probe messages has started.
     idled_before_probes: bool,
-    /// Everybody has said one thing more.
+    /// `true` once the probe messages have been sent.
     probed: bool,
-    /// Final reads were answered completely.
+    /// `true` if all final reads succeeded.
     pub final_reads_ok: bool,
-    /// Since when shards are looked at until they rest; text in memory has had its time to go.
+    /// Time at which the idle check started, or 0 if it has not started.
     pub(super) idle_check_started_at: u64,
+    /// `true` once the idle check has started to wait for the eviction of streamed text.
     pub(super) awaits_stream_expiry: bool,
 }
 
-/// Between two turns of a shard when nothing goes wrong.
+/// Maximum delay before a shard's turn during recovery, in nanoseconds.
 const TURN_DELAY_MAX: u64 = 100_000;
 
 impl<M: SimStateMachine> World<M> {
+    /// Ends the active phase: stops all faults, lifts bans and lets the clients reconnect.
     pub(super) fn start_recovery(&mut self) {
         self.phase = Phase::Recovering;
         self.recovery.started_at = self.now;
         if self.has_unfinished_script() {
-            self.report_violation("INV-50", "somebody has not come to the end of their script".to_owned());
+            self.report_violation("INV-50", "a device did not finish its script in time".to_owned());
         }
-        // A sync that hangs goes on hanging, and what is late stays late.
+        // End the recorded fault windows now. Disk stalls and link delays keep their end time, because the syncs and
+        // frames that they delayed are still late.
         let ending_faults = self
             .history
             .faults
             .iter_mut()
             .filter(|(kind, ..)| !matches!(kind, FaultKind::DiskStall | FaultKind::Delay));
         ending_faults.for_each(|(_, _, end)| *end = (*end).min(self.now));
-        // Of somebody beyond their limits one SEND passes at least in each pause.
+        // A rate-limited user gets at least one SEND through per pause, so extend the deadline by one pause per pending
+        // SEND.
         let mut unacked = vec![0; self.history.users.len()];
         for d in &self.devices {
             unacked[d.user as usize] += d.pending.len() as u64 + u64::from(d.pending_resends);
@@ -96,7 +107,7 @@ impl<M: SimStateMachine> World<M> {
                 self.notify_disk_space(n);
             }
         }
-        // A processor that cannot keep up with its clients is a fault, too.
+        // A CPU that is too slow for the workload is also a fault, so end it.
         let (from, to) = self.scenario.time.turn;
         self.scenario.time.turn = (from.min(TURN_DELAY_MAX), to.min(TURN_DELAY_MAX));
         for n in 0..self.nodes.len() {
@@ -126,6 +137,18 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(2 * SEC, Event::Check { stage: 1 });
     }
 
+    /// Runs one stage of `Event::Check`. Each stage polls until it is complete and then starts the next one.
+    ///
+    /// The stages run in this order:
+    /// - 0: keeps the event heap non-empty until the active phase ends.
+    /// - 1: waits until clients and nodes have recovered.
+    /// - 2: drains the hook feeds, then starts the final reads.
+    /// - 8: starts the next batch of final reads.
+    /// - 3: waits for the responses to the final reads.
+    /// - 5: waits until the replicas have converged.
+    /// - 4: closes dead connections (long recovery only).
+    /// - 7: checks that memory was released (long recovery only).
+    /// - 6: waits until all shards are idle, then finishes the run.
     pub(super) fn run_check_stage(&mut self, stage: u8) {
         match stage {
             0 => {
@@ -155,6 +178,8 @@ impl<M: SimStateMachine> World<M> {
         self.now >= length && (!has_populations || self.now >= 10 * length)
     }
 
+    /// Polls until all clients have their responses and the cluster is healthy, sends the probe messages, and then
+    /// starts the final checks. Reports a liveness violation (INV-50) if the deadline passes.
     fn check_recovered(&mut self) {
         let is_waiting = |d: &&Device| {
             d.wants_connection
@@ -167,11 +192,12 @@ impl<M: SimStateMachine> World<M> {
         let is_healthy = self.is_cluster_healthy();
         let outbox_rows = self.outbox_row_count();
         if waiting == 0 && pending_calls == 0 && catching_up == 0 && outbox_rows == 0 && is_healthy {
-            // Whoever lacks something gets it although nobody says a word.
+            // With anti-entropy, lagging replicas must catch up without any new message.
             if self.scenario.node.anti_entropy && !self.recovery.probed && !self.poll_convergence() {
                 return;
             }
-            // First nobody says anything: the next message would take along what was forgotten.
+            // Stay idle first, because a new message would also push out messages that the server failed to deliver,
+            // and hide the bug.
             if !std::mem::replace(&mut self.recovery.idled_before_probes, true) {
                 self.schedule(IDLE_BEFORE_PROBES, Event::Check { stage: 1 });
                 return;
@@ -188,7 +214,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.renew_tokens();
-        // A ban that was on its way through another node may have arrived behind the call that lifts it.
+        // A ban that traveled through another node may have been applied after the call that lifted it.
         if self.nodes.len() > 1 && waiting > 0 && (self.now - self.recovery.started_at) / SEC == 30 {
             self.restore_logins();
         }
@@ -202,7 +228,7 @@ impl<M: SimStateMachine> World<M> {
             let example = example.map(|(i, d)| {
                 let first = d.pending.iter().next();
                 format!(
-                    "device {i}: {:?}, {} unanswered ({first:?}), {} to repeat",
+                    "device {i}: {:?}, {} unacknowledged SENDs (first: {first:?}), {} scheduled retries",
                     d.state,
                     d.pending.len(),
                     d.pending_resends
@@ -211,8 +237,9 @@ impl<M: SimStateMachine> World<M> {
             self.report_violation(
                 "INV-50",
                 format!(
-                    "{waiting} devices and {pending_calls} calls still wait, {catching_up} connections catch up, and {outbox_rows} rows are owed to users, {} s \
-                     after faults ended; {cluster_status}; {}",
+                    "{waiting} devices and {pending_calls} calls are still waiting, {catching_up} connections \
+                     are catching up, and {outbox_rows} outbox rows are pending {} s after the faults ended; \
+                     {cluster_status}; {}",
                     (self.now - self.recovery.started_at) / SEC,
                     example.unwrap_or_default()
                 ),
@@ -223,18 +250,20 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(SEC, Event::Check { stage: 1 });
     }
 
-    /// Several nodes have become equal; if not, they are looked at again, until they have had their time.
+    /// Returns `true` if the replicas have converged, or if they timed out, which is reported as a violation.
+    /// Otherwise, schedules another poll and returns `false`.
     fn poll_convergence(&mut self) -> bool {
         let Some(difference) = self.find_divergence() else { return true };
         if self.may_still_converge() {
             self.schedule(SEC, Event::Check { stage: 1 });
             return false;
         }
-        self.report_violation("CONVERGENCE", format!("although nobody says anything, {difference}"));
+        self.report_violation("CONVERGENCE", format!("replicas did not converge while idle: {difference}"));
         true
     }
 
-    /// They have not had their time yet, which begins anew as long as rows come to a disk: a snapshot in chunks of three rows takes long.
+    /// Returns `true` until the convergence timeout expires. The timeout restarts whenever a row count changes, because
+    /// a snapshot in chunks of three rows takes a long time.
     fn may_still_converge(&mut self) -> bool {
         if self.poll_row_counts_changed() {
             self.recovery.rows_stable_since = None;
@@ -243,7 +272,7 @@ impl<M: SimStateMachine> World<M> {
         self.now < since + CONVERGENCE_TIMEOUT
     }
 
-    /// Whether any disk has other numbers of rows than at the last look.
+    /// Returns `true` if the row counts of any disk have changed since the previous call.
     pub(super) fn poll_row_counts_changed(&mut self) -> bool {
         let row_counts: Vec<usize> = self.nodes.iter().flat_map(|node| node.storage.disk.row_counts()).collect();
         let changed = self.recovery.row_counts != row_counts;
@@ -251,12 +280,13 @@ impl<M: SimStateMachine> World<M> {
         changed
     }
 
-    /// Every user lists the conversations and pages every channel from the start (INV-36).
+    /// Starts the final reads: every user lists all conversations, and every channel is read page by page from the
+    /// start (INV-36).
     fn start_final_reads(&mut self) {
         self.recovery.first_final_read = self.history.calls.len();
         if self.nodes.len() > 1 && !self.scenario.node.anti_entropy {
             let channels = 0..self.history.channels.len() as u32;
-            // What was acknowledged may be of a generation that is over.
+            // With channel deletions, the acknowledged seq may belong to an earlier generation.
             let has_unacked = |(acked, written)| acked < written || self.history.has_deletes;
             let unacked_channels = channels.filter(|c| has_unacked(self.seq_bounds(*c)));
             self.history.cluster.majority_log_len =
@@ -289,7 +319,7 @@ impl<M: SimStateMachine> World<M> {
             let query = ConversationSync { msg_count: 3, ..ConversationSync::default() };
             self.sync_conversations(user, query.clone(), false);
             if self.history.conversations_max.is_some() {
-                // One answer may not hold them all; pages do, the last of them empty.
+                // One response may not hold all conversations, so also read them in pages, up to an empty one.
                 let page_size = 2 + i64::from(user % 2);
                 for page in 1..=user_channels.len() as i64 / page_size + 2 {
                     self.sync_conversations(user, ConversationSync { page, page_size, ..query.clone() }, false);
@@ -308,11 +338,11 @@ impl<M: SimStateMachine> World<M> {
         for channel in channels {
             let Some((a, b)) = self.channel_readers(channel) else { continue };
             let (_, last_seq) = self.seq_bounds(channel);
-            // At least two pages, and one that would end behind the log.
+            // Read at least two pages. The last request extends past the end of the log.
             let page_size = (1 + last_seq / 2).min(SYNC_MESSAGES_MAX as u64);
             let query = |start, limit, pull_up| MessageSync { start, limit, pull_up, ..MessageSync::default() };
             self.sync_messages(a, channel, query(0, SYNC_MESSAGES_MAX, false), true);
-            // Each of them sees messages that are hidden from the other, so both must have read all.
+            // Each reader may see messages that are hidden from the other, so both must read the whole log.
             let extra_reader = Some(a).filter(|_| last_seq > SYNC_MESSAGES_MAX as u64);
             for reader in extra_reader.into_iter().chain([b]) {
                 let mut start = 1;
@@ -325,13 +355,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Of two tokens that were stored at once either may be the one that counts: who cannot come in gets another one.
+    /// Every 16 seconds, issues new tokens to devices that cannot log in. If two tokens were stored concurrently, the
+    /// server may have kept a different one than the device.
     fn renew_tokens(&mut self) {
         let elapsed_secs = (self.now - self.recovery.started_at) / SEC;
         if !self.scenario.node.token_auth || elapsed_secs < 16 || !elapsed_secs.is_multiple_of(16) {
             return;
         }
-        // Whoever is refused stays until the server closes, which is nearly all the time.
+        // A rejected device spends most of its time in `Connecting`, until the server closes the connection.
         let is_locked_out = |d: &&Device| d.wants_connection && !matches!(d.state, DeviceState::Active(_));
         let mut logins: Vec<(u32, u8)> = self.devices.iter().filter(is_locked_out).map(|d| (d.user, d.flag)).collect();
         logins.sort_unstable();
@@ -342,7 +373,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Two who read a channel in the end; nobody reads what is never stored.
+    /// Returns the two users who read `channel` in the final reads, which may be the same user. Returns `None` for the
+    /// channel whose commands are never stored.
     fn channel_readers(&self, channel: u32) -> Option<(u32, u32)> {
         let c = &self.history.channels[channel as usize];
         if c.key.id.starts_with(crate::world::client::backend::ONLINE_COMMANDS) {
@@ -366,14 +398,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The lists of all channels with members.
+    /// Reads the flags and all lists of every channel that can have members.
     fn read_channel_lists(&mut self) {
         let keys: Vec<_> = self.history.channels.iter().filter(|c| c.origin.is_none()).map(|c| c.key.clone()).collect();
         use wukong_core::ids::channel_type as t;
         for key in keys.into_iter().filter(|k| !matches!(k.kind, t::PERSON | t::TEMP)) {
             self.call(ApiRequest::ReadChannel { channel: key.clone() }, false, Vec::new());
             for list in ListKind::ALL {
-                // Members who never connect are hundreds.
+                // Use larger pages if groups have offline members, because there are hundreds of them.
                 let small_limit = if self.scenario.groups.iter().any(|g| g.offline > 0) { 200 } else { 2 };
                 for limit in [FULL_LIST_LIMIT, small_limit] {
                     let (channel, after) = (key.clone(), wukong_proto::Text::default());
@@ -391,8 +423,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let failed = calls.iter().find(|c| matches!(c.response, Some(ApiResponse::Refused(_)) | None));
-        let failed =
-            failed.map(|c| format!("a read in the quiet phase was not served: {:?} -> {:?}", c.request, c.response));
+        let failed = failed.map(|c| format!("a final read failed after recovery: {:?} -> {:?}", c.request, c.response));
         self.recovery.final_reads_ok = failed.is_none();
         if let Some(message) = failed {
             self.report_violation("INV-36", message);
@@ -400,7 +431,7 @@ impl<M: SimStateMachine> World<M> {
         self.check_convergence();
     }
 
-    /// Several nodes become equal.
+    /// Waits until all replicas have converged, then continues with the memory or idle checks.
     fn check_convergence(&mut self) {
         if let Some(difference) = self.find_divergence() {
             if self.may_still_converge() {
@@ -418,7 +449,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Who holds which replica, and how far it is.
+    /// Describes each loaded channel replica with its node, role and progress.
     fn replicas_in_memory(&self) -> Vec<String> {
         let mut descriptions = Vec::new();
         for (n, node) in self.nodes.iter().enumerate() {
@@ -428,18 +459,18 @@ impl<M: SimStateMachine> World<M> {
                 if let Some(ChannelStatus { is_leader, committed, distributed, .. }) = status {
                     let role = if is_leader { "leads" } else { "follows" };
                     descriptions
-                        .push(format!("n{n} {role} {} ({distributed} of {committed} handed on)", channel.key.id));
+                        .push(format!("n{n} {role} {} ({distributed} of {committed} distributed)", channel.key.id));
                 }
             }
         }
         descriptions
     }
 
-    /// Memory that nobody needs was given back (INV-41).
+    /// Checks that the shards have released closed connections, offline users and idle channels (INV-41).
     fn check_memory_released(&mut self) {
         let open_conns =
             self.conns.iter().filter(|c| c.incarnation == self.incarnation(c.node) && c.server_open).count();
-        // The leader of their slot counts users, wherever they are connected.
+        // A user is counted once, by the leader of the user's slot, regardless of where the user is connected.
         let mut users: Vec<u32> = self
             .conns
             .iter()
@@ -453,23 +484,30 @@ impl<M: SimStateMachine> World<M> {
         let (connections, online, channels) =
             (sum(|status| status.connections), sum(|status| status.users_online), sum(|status| status.channels));
         if connections != open_conns {
-            self.report_violation("INV-41", format!("{connections} connections are remembered, {open_conns} are open"));
+            self.report_violation(
+                "INV-41",
+                format!("the shards track {connections} connections, but {open_conns} are open"),
+            );
         }
         if online != users.len() {
-            self.report_violation("INV-41", format!("{online} users count as online, {} are connected", users.len()));
+            self.report_violation(
+                "INV-41",
+                format!("the shards count {online} users as online, but {} are connected", users.len()),
+            );
         }
-        // Who reads has all by now; a client that is gone reads nothing, and the server may not have noticed yet.
+        // Clients that read have received everything by now. Output may remain buffered for a client that disappeared
+        // without the server noticing.
         let (reported_bytes, buffered_bytes) = (sum(|c| c.output_buffer_bytes) as u64, self.total_buffered_bytes());
         if reported_bytes != buffered_bytes {
             self.report_violation(
                 "OUTPUT-BUFFER",
-                format!("{reported_bytes} bytes count as waiting for clients, and {buffered_bytes} do"),
+                format!("the shards report {reported_bytes} bytes in output buffers, expected {buffered_bytes}"),
             );
         }
         if channels != 0 {
             let replicas = self.replicas_in_memory().join(", ");
             let message = format!(
-                "{channels} channels are in memory {} s after the last message: {replicas}",
+                "{channels} channels are still in memory {} s after the last message: {replicas}",
                 EVICTION_WAIT / SEC
             );
             self.report_violation("INV-41", message);
@@ -481,7 +519,8 @@ impl<M: SimStateMachine> World<M> {
         self.check_idle();
     }
 
-    /// What a disk says of channels that settled.
+    /// Checks the head rows of the quiesced channels on node `n`. The log end, the high watermark and `distributed`
+    /// must all equal the last seq, unless the replica is allowed to lag (INV-14).
     fn check_heads(&mut self, n: usize) {
         let repaired = self.repaired_channels();
         for channel in 0..self.history.channels.len() as u32 {
@@ -504,8 +543,9 @@ impl<M: SimStateMachine> World<M> {
             if head.end.index != expected_end || head.hw != expected_end || head.distributed != expected_end {
                 let name = self.history.show_channel(channel);
                 let (end, hw, distributed) = (head.end.index, head.hw, head.distributed);
-                let message =
-                    format!("{name}: settled at {last}, n{n} says end {end} hw {hw} distributed {distributed}");
+                let message = format!(
+                    "{name}: quiesced at seq {last}, but n{n} has end {end}, hw {hw}, distributed {distributed}"
+                );
                 self.report_violation("INV-14", message);
             }
         }
@@ -513,7 +553,7 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl<M> super::process::SimShard<M> {
-    /// A turn that waited for the end of a pause comes now.
+    /// Queues a deadline input and allows a new turn, so that the shard does not wait for the end of a canceled pause.
     pub(super) fn force_turn(&mut self, now: u64) {
         self.inbox.push_back((now, Input::Deadline));
         self.allow_turn();

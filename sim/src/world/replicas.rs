@@ -1,4 +1,5 @@
-//! What several nodes hold of the same thing: what one of them calls committed stays, and in the end they are equal.
+//! Checks replication. A message that any replica reports as committed must never be lost or changed, and all replicas
+//! must be equal at the end of a run.
 
 use super::World;
 use super::ground_truth::{CHANNEL_REPLICAS, channel_head_by_key, channel_log, channels_on_disk};
@@ -16,40 +17,44 @@ use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 use wukong_core::tables::Command;
 use wukong_core::tables::assignment::AssignCommand;
 
-/// After the last word all replicas are equal within this: clients hear that something failed and send it again, channels settle, and
-/// settled ones are compared three times.
+/// Time within which all replicas must converge after the last message, in nanoseconds. It allows for client retries,
+/// for channels to quiesce, and for three anti-entropy rounds.
 pub(super) const CONVERGENCE_TIMEOUT: u64 = 60 * SEC + 3 * ANTI_ENTROPY_INTERVAL.as_secs() * SEC;
-/// A slot's rows are compared whenever so many more entries are applied.
+/// The rows of a slot are compared across nodes whenever the applied index is a multiple of this value.
 const SLOT_HASH_INTERVAL: u64 = 16;
 
-/// A channel that is deleted and made anew begins another log, with seqs from 1.
+/// A channel and its generation. A channel that is deleted and created again starts a new log with seq 1.
 pub type ChannelGeneration = (ChannelIx, u64);
 
-/// See the module.
+/// Tracks what the replicas have committed and applied, so that they can be compared with each other and with the
+/// disks.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaTracker {
-    /// By node: channels whose log has grown there, and is not known to be committed to its end; each behind its shard, and with what
-    /// was last seen of it.
+    /// For each node, the channels whose log has entries that are not yet known to be committed. The key is the shard
+    /// and the channel, and the value is the last observed status.
     watched: Vec<BTreeMap<(u8, ChannelIx), Option<ChannelStatus>>>,
-    /// The same: up to where it has called each generation committed.
+    /// For each node, the highest seq that it has reported as committed in each generation.
     reported_commits: Vec<BTreeMap<ChannelGeneration, u64>>,
-    /// What was committed, in order.
+    /// The committed records of each generation, in seq order.
     committed: BTreeMap<ChannelGeneration, Vec<Record>>,
-    /// Where each committed message is, by its id.
+    /// The generation of each committed message, by message ID.
     generation_by_id: BTreeMap<i64, ChannelGeneration>,
-    /// Channels are deleted in this run.
+    /// `true` if the scenario deletes channels.
     has_deletes: bool,
-    /// Generations that somebody proposed to end: perhaps nothing is left of them. Each with the time of that.
+    /// The generations whose deletion was proposed, each with the time of the proposal. Their logs may be gone from the
+    /// disks.
     ended_at: BTreeMap<ChannelGeneration, u64>,
-    /// By node: which generation a log of this number is.
+    /// For each node, the generation that each local log belongs to.
     log_generations: Vec<BTreeMap<(SlotId, ChannelNo), ChannelGeneration>>,
-    /// What a slot's rows are once so much is applied.
+    /// Hash of the rows of a slot, by slot and applied index.
     slot_hashes: BTreeMap<(u16, u64), u32>,
-    /// By slot and node: when a snapshot was last put in place. Until then the node takes no part in the slot's channels.
+    /// Time of the last snapshot installation, by slot and node. Before that time, the node took no part in the slot's
+    /// channels.
     pub(super) restored_at: BTreeMap<(SlotId, usize), u64>,
 }
 
 impl ReplicaTracker {
+    /// Creates a tracker for `nodes` nodes. `has_deletes` is `true` if the scenario deletes channels.
     #[must_use]
     pub fn new(nodes: usize, has_deletes: bool) -> Self {
         Self {
@@ -61,14 +66,14 @@ impl ReplicaTracker {
         }
     }
 
-    /// A message of a generation that may be gone, if it was committed.
+    /// Returns the record of message `id` if it was committed in a generation whose deletion was proposed.
     pub(super) fn ended_record(&self, id: i64) -> Option<&Record> {
         let channel_gen =
             self.generation_by_id.get(&id).filter(|channel_gen| self.ended_at.contains_key(channel_gen))?;
         self.committed[channel_gen].iter().find(|r| r.message_id == id)
     }
 
-    /// The generations that may be over.
+    /// Returns the generations whose deletion was proposed, each with its committed log.
     #[must_use]
     pub fn ended_generations(&self) -> Vec<EndedGeneration> {
         let log = |channel_gen| self.committed.get(channel_gen).cloned().unwrap_or_default();
@@ -78,23 +83,23 @@ impl ReplicaTracker {
             .collect()
     }
 
-    /// A head row names the log of a generation.
+    /// Records that, according to a head row on node `n`, `log` belongs to this generation.
     pub(super) fn record_log_generation(&mut self, n: usize, log: (SlotId, ChannelNo), channel_gen: ChannelGeneration) {
         self.log_generations[n].insert(log, channel_gen);
     }
 
-    /// The next message of a generation is committed.
+    /// Appends `record` to the committed log of a generation.
     fn record_commit(&mut self, channel_gen: ChannelGeneration, record: Record) {
         self.generation_by_id.insert(record.message_id, channel_gen);
         self.committed.entry(channel_gen).or_default().push(record);
     }
 
-    /// Whether the replica at this shard is looked at after each turn.
+    /// Returns `true` if this replica is checked after each turn of its shard.
     pub(super) fn is_watched(&self, n: usize, shard: u8, channel: ChannelIx) -> bool {
         self.watched[n].contains_key(&(shard, channel))
     }
 
-    /// A row of a log was written.
+    /// Starts checking a replica after each turn. Called when a row is written to its log.
     pub(super) fn watch(&mut self, n: usize, shard: u8, channel: ChannelIx) {
         self.watched[n].insert((shard, channel), None);
     }
@@ -105,9 +110,10 @@ impl<M: SimStateMachine> World<M> {
         (self.nodes.len() > 1 || self.replicas.has_deletes) && self.options.oracles
     }
 
-    /// After a turn of a shard: what its replicas call committed is on enough disks for good, and the same everywhere (INV-2).
+    /// Checks, after a turn of a shard, that each message that it reports as committed is durable on a majority and is
+    /// the same on all nodes (INV-2).
     pub(super) fn check_replicas(&mut self, n: usize, shard: u8) {
-        // What a node whose disk failed has in memory reaches nobody.
+        // After a failed write, the node's in-memory state is never exposed.
         if !self.should_check_replicas() || self.nodes[n].storage.has_failed() {
             return;
         }
@@ -120,7 +126,10 @@ impl<M: SimStateMachine> World<M> {
         for (channel, status) in changed.collect::<Vec<_>>() {
             if status.distributed > status.committed {
                 let name = self.history.show_channel(channel);
-                let message = format!("n{n} {name}: handed on {}, committed {}", status.distributed, status.committed);
+                let message = format!(
+                    "n{n} {name}: distributed up to {}, but committed only up to {}",
+                    status.distributed, status.committed
+                );
                 self.report_violation("INV-14", message);
             }
             let channel_gen = (channel, status.generation);
@@ -141,7 +150,8 @@ impl<M: SimStateMachine> World<M> {
         let name = self.history.show_channel(channel);
         let row = self.log_row(n, channel, seq).map(|row| Record::decode(seq, &row.value));
         let Some(Ok(record)) = row else {
-            return self.report_violation("INV-1", format!("n{n} {name}: commits {seq} without having it"));
+            return self
+                .report_violation("INV-1", format!("n{n} {name}: committed seq {seq}, which is not in its log"));
         };
         let id = record.message_id;
         let committed = self.replicas.committed.entry(channel_gen).or_default();
@@ -149,7 +159,7 @@ impl<M: SimStateMachine> World<M> {
             Some(committed_id) if committed_id != id => {
                 self.report_violation(
                     "INV-2",
-                    format!("n{n} {name}: seq {seq} is {id} here, committed as {committed_id}"),
+                    format!("n{n} {name}: seq {seq} is message {id} here, but was committed as {committed_id}"),
                 );
             }
             Some(_) => {}
@@ -157,15 +167,18 @@ impl<M: SimStateMachine> World<M> {
                 self.replicas.record_commit(channel_gen, record);
                 let mut violations = ViolationFlags::default();
                 self.check_row(channel, seq, id, &mut violations);
-                // Of a generation that is over it was on enough disks when that was asked.
+                // The log of a deleted generation may already be gone from other disks.
                 if violations != ViolationFlags::default() && !self.replicas.ended_at.contains_key(&channel_gen) {
-                    self.report_violation("INV-2", format!("n{n} {name}: commits {seq}: {}", violations.names()));
+                    self.report_violation(
+                        "INV-2",
+                        format!("n{n} {name}: committed seq {seq}, but the disks disagree: {}", violations.names()),
+                    );
                 }
             }
         }
     }
 
-    /// A batch is about to be written: it cuts nothing that was committed (INV-3).
+    /// Checks that `batch` truncates no committed message (INV-3). Must be called before the batch is written.
     pub(super) fn check_truncations(&mut self, n: usize, batch: &WriteBatch) {
         if !self.should_check_replicas() {
             return;
@@ -188,7 +201,8 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             self.coverage.hit("log truncated");
-            // A SEND that was repeated to the next leader has the same id in a row that is cut and in one that is committed.
+            // Compare whole records. A SEND that was retried at the next leader has the same message ID in the
+            // truncated row and in the committed row.
             let find_committed = |r: &Record| {
                 let channel_gen = self.replicas.generation_by_id.get(&r.message_id)?;
                 (self.replicas.committed[channel_gen].get(r.seq as usize - 1) == Some(r))
@@ -200,12 +214,13 @@ impl<M: SimStateMachine> World<M> {
                 .find(|(channel_gen, _)| !self.replicas.ended_at.contains_key(channel_gen));
             if let Some(((channel, _), id)) = lost {
                 let name = self.history.show_channel(channel);
-                self.report_violation("INV-3", format!("n{n} {name}: cuts {id}, which is committed"));
+                self.report_violation("INV-3", format!("n{n} {name}: truncated committed message {id}"));
             }
         }
     }
 
-    /// A log is over. What its leader committed in this very turn was not seen there, and may have been promised.
+    /// Records the last commits of a log that is being marked as obsolete. Messages that its leader committed in the
+    /// current turn were not observed yet, but may already be acknowledged.
     fn record_final_commits(&mut self, n: usize, obsolete_key: &[u8]) {
         let slot = SlotId(u16::from_be_bytes([obsolete_key[0], obsolete_key[1]]));
         let Some(channel_no) = keys::parse_obsolete_log(&Bytes::copy_from_slice(obsolete_key)) else { return };
@@ -223,7 +238,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Disks that have this row for good.
+    /// Returns the number of nodes that have synced `record`.
     fn durable_copies(&self, channel_gen: ChannelGeneration, record: &Record) -> usize {
         let has_copy = |n: &usize| {
             let disk = &self.nodes[*n].storage.disk;
@@ -238,14 +253,14 @@ impl<M: SimStateMachine> World<M> {
         (0..self.nodes.len()).filter(has_copy).count()
     }
 
-    /// The log of this key's number is on its way out.
+    /// Returns `true` if `log_key` belongs to an obsolete log, which is being deleted.
     pub(super) fn is_obsolete_log(&self, n: usize, log_key: &[u8]) -> bool {
         let slot = SlotId(u16::from_be_bytes([log_key[0], log_key[1]]));
         let channel_no = keys::parse_log_channel_no(log_key).unwrap_or_default();
         self.nodes[n].storage.disk.row(Family::Raft, &keys::obsolete_log(slot, channel_no)).is_some()
     }
 
-    /// An entry of a slot's log is written that ends a generation.
+    /// Records the end of a channel generation if `value`, a slot log entry that is being written, deletes a channel.
     pub(super) fn record_generation_end(&mut self, value: &[u8]) {
         let Ok((_, Command::Assign { channel, command })) = Command::from_entry(&Bytes::copy_from_slice(value)) else {
             return;
@@ -259,7 +274,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A batch is written: where as much of a slot's log is applied its rows are the same on every node.
+    /// Checks, after `batch` is written, that all nodes have the same rows for a slot at the same applied index.
     pub(super) fn check_applied_rows(&mut self, n: usize, batch: &WriteBatch) {
         if !self.should_check_replicas() {
             return;
@@ -271,7 +286,7 @@ impl<M: SimStateMachine> World<M> {
             }
             _ => None,
         };
-        // Of several in one batch the last one counts.
+        // If a batch sets the applied index of a slot several times, the last value counts.
         let last: BTreeMap<SlotId, u64> = batch.iter().filter_map(applied_index).collect();
         if last.contains_key(&SlotId(self.scenario.node.slots)) {
             self.check_cluster_state(n);
@@ -279,7 +294,8 @@ impl<M: SimStateMachine> World<M> {
         for (slot, index) in last.into_iter().filter(|(_, index)| index.is_multiple_of(SLOT_HASH_INTERVAL)) {
             let hash = self.slot_hash(n, slot);
             if *self.replicas.slot_hashes.entry((slot.0, index)).or_insert(hash) != hash {
-                let message = format!("n{n} slot {}: applied {index}, and has other rows than others had", slot.0);
+                let message =
+                    format!("n{n} slot {}: rows at applied index {index} differ from those of other nodes", slot.0);
                 self.report_violation("STATE-MACHINE", message);
             }
         }
@@ -295,7 +311,7 @@ impl<M: SimStateMachine> World<M> {
         hash.finalize()
     }
 
-    /// The first row of a slot that node `n` has otherwise than node `one`.
+    /// Describes the first row of `slot` that differs between node `base` and node `n`, if any.
     fn first_row_difference(&self, base: usize, n: usize, slot: SlotId) -> Option<String> {
         let (from, to) = keys::applied_rows_range(slot);
         let rows = |n: usize| self.nodes[n].storage.disk.rows(Family::Meta, &from, &to).map(|(k, row)| (k, &row.value));
@@ -313,12 +329,12 @@ impl<M: SimStateMachine> World<M> {
             row.and_then(|row| AppliedIndex::decode(&row.value).ok()).map_or(0, |a| a.index)
         };
         let show = |n: usize, rows: &BTreeMap<_, _>| {
-            format!("{:?} at n{n}, which applied {}", rows.get(key), applied_index(n))
+            format!("{:?} at n{n} (applied index {})", rows.get(key), applied_index(n))
         };
         Some(format!("row {key:?} of slot {} is {} and {}", slot.0, show(base, &base_rows), show(n, &other_rows)))
     }
 
-    /// Rows of a deleted log that a disk still holds.
+    /// Describes a deleted log whose rows are still on the disk of node `n`, if any.
     fn orphaned_log(&self, n: usize) -> Option<String> {
         if !self.replicas.has_deletes {
             return None;
@@ -333,10 +349,11 @@ impl<M: SimStateMachine> World<M> {
         let find_orphan =
             |family| disk.all_rows(family).map(|(key, _)| log_of_row(key)).find(|log| !live_logs.contains(log));
         let orphan = find_orphan(Family::Log).or_else(|| find_orphan(Family::EpochMarkers))?;
-        Some(format!("n{n} has rows of log {orphan:?}, which is nobody's"))
+        Some(format!("n{n} has rows of log {orphan:?}, which belongs to no channel"))
     }
 
-    /// Whether the node's own record says that its log is deleted. If that came in a snapshot, the log stays until anti-entropy finds it.
+    /// Returns `true` if node `n` holds a log of `channel` that its own assignment row marks as deleted. If the
+    /// deletion arrived in a snapshot, the log remains until anti-entropy finds it.
     fn holds_stale_log(&self, n: usize, channel: ChannelIx) -> bool {
         let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
         let key = &self.history.channels[channel as usize].key;
@@ -347,14 +364,14 @@ impl<M: SimStateMachine> World<M> {
             .is_some_and(|(head, assignment)| head.generation <= assignment.last_stale_generation())
     }
 
-    /// Whether node `n` installed a snapshot and still holds a deleted log, in a cluster without anti-entropy. A node
-    /// that applies the deletion from the slot's log must remove the channel's log by itself.
+    /// Returns `true` if node `n` installed a snapshot and still holds a deleted log, in a cluster without
+    /// anti-entropy. A node that applies the deletion from the slot's log must remove the channel's log by itself.
     pub(super) fn keeps_deleted_log(&self, n: usize, channel: ChannelIx) -> bool {
         !self.scenario.node.anti_entropy && self.restored_after(n, channel, 0) && self.holds_stale_log(n, channel)
     }
 
-    /// The channels of which every replica must get all entries. Without anti-entropy, nothing but a new message wakes one that
-    /// settled while somebody was away.
+    /// Returns the channels for which every replica must receive all entries. Without anti-entropy, only a new message
+    /// repairs a channel that quiesced while a node was unreachable.
     pub(super) fn repaired_channels(&self) -> BTreeSet<ChannelIx> {
         if self.scenario.node.anti_entropy || self.nodes.len() == 1 {
             return (0..self.history.channels.len() as ChannelIx).collect();
@@ -368,13 +385,17 @@ impl<M: SimStateMachine> World<M> {
         stored.filter(|(at, channel)| all_restored(*at, *channel)).map(|(_, channel)| channel).collect()
     }
 
+    /// Returns `true` if node `n` installed a snapshot of the channel's slot after time `at`.
     fn restored_after(&self, n: usize, channel: ChannelIx, at: u64) -> bool {
         let slot = slot_of(&self.history.channels[channel as usize].key.id, self.scenario.node.slots);
         self.replicas.restored_at.get(&(slot, n)).is_some_and(|restored_at| *restored_at > at)
     }
 
-    /// Another node has crashed since this message was stored, or this one was still busy with a snapshot when the faults were over. A leader
-    /// calls who lacks it only as long as it remembers that.
+    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. A leader repairs a
+    /// lagging follower only while it has that follower's progress in memory.
+    ///
+    /// The message may be missing if another node crashed after it was stored, or if `n` was still receiving a snapshot
+    /// when the faults ended.
     pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
         let is_missing_message = |event: &HistoryEvent| matches!(*event, HistoryEvent::Stored { channel, seq, .. } if channel == target && seq == missing_seq);
         let mut later_events =
@@ -390,7 +411,8 @@ impl<M: SimStateMachine> World<M> {
                 .any(|(_, event)| matches!(*event, HistoryEvent::Crash { node, .. } if usize::from(node) != n))
     }
 
-    /// Something that the nodes do not have in common yet.
+    /// Describes the first difference between the nodes, or unfinished retention work. Returns `None` if the nodes have
+    /// converged.
     pub(super) fn find_divergence(&self) -> Option<String> {
         if let Some(difference) = self.pending_retention_work() {
             return Some(difference);
@@ -421,7 +443,12 @@ impl<M: SimStateMachine> World<M> {
             let longest = logs.iter().max_by_key(|log| log.len())?;
             let equal_count = logs.iter().filter(|log| *log == longest).count();
             let enough = longest.is_empty() || equal_count >= self.nodes.len().min(CHANNEL_REPLICAS);
-            (!enough).then(|| format!("the logs of {} end at {ends:?}", self.history.show_channel(channel)))
+            (!enough).then(|| {
+                format!(
+                    "the logs of {} differ between nodes; their lengths are {ends:?}",
+                    self.history.show_channel(channel)
+                )
+            })
         })
     }
 }

@@ -1,6 +1,9 @@
-//! Who runs the shards when the heap does not: the production shell (docs/internals/simulation.md, "Scenarios over the runtime"). Then the world keeps
-//! clients, faults, disks and judgement; what it wants done to processes, links and connections becomes orders, and it is told what
-//! enters and leaves the shards at the instant it does.
+//! Connects `World` to the production runtime, for runs in which the runtime executes the shards (see
+//! docs/internals/simulation.md).
+//!
+//! `World` still simulates clients, faults and disks, and runs the checks. It controls processes, links and connections
+//! by queuing `RuntimeCommand`s. The runtime reports every input and output of a shard to `World` at the moment it
+//! occurs.
 
 use super::World;
 use super::net::{ToClient, global_process_id, global_shard_id};
@@ -20,42 +23,59 @@ use wukong_core::time::{Instant, Now};
 use wukong_core::{BootInfo, Completion, Input, Output, Shard, ShardConfig, TimerKind};
 use wukong_proto::Frame;
 
-/// What the shell has to do. Nodes count from 0, connections as in the world.
+/// An action that the simulator requests from the runtime. Nodes are identified by their index in `World::nodes`, and
+/// connections by their index in `World::conns`.
 #[derive(Clone, Debug)]
 pub enum RuntimeCommand {
+    /// Starts the process of this node.
     Start(usize),
+    /// Kills the process of this node immediately.
     Kill(usize),
-    /// A graceful stop.
+    /// Starts a graceful shutdown of this node.
     Shutdown(usize),
-    /// The node stands still until that instant (ns).
+    /// Pauses the node (first field) until the given time in nanoseconds (second field).
     Pause(usize, u64),
-    /// Its disk has little space left, or has room again.
+    /// Notifies a node that disk space is low, or sufficient again.
     DiskSpace {
+        /// Index of the node.
         node: usize,
+        /// `true` if disk space is low.
         low: bool,
     },
-    /// Nothing passes from one node to another, or again.
+    /// Starts or ends a partition in one direction between two nodes.
     Partition {
+        /// Index of the sending node.
         from: usize,
+        /// Index of the receiving node.
         to: usize,
+        /// `true` to block the traffic, `false` to unblock it.
         on: bool,
     },
-    /// The link of two nodes ends.
+    /// Breaks the current connection between two nodes.
     ResetLink(usize, usize),
-    /// Latency is this many times that of the scenario.
+    /// Sets the network latency to this multiple of the scenario's latency.
     LatencyFactor(u64),
+    /// Opens this client connection.
     Open(ConnIx),
+    /// Writes bytes from the client to this connection.
     Write(ConnIx, Bytes),
+    /// Closes the client's end of this connection.
     Close(ConnIx),
+    /// Makes an API call.
     Call {
+        /// Index of the node that receives the call.
         node: usize,
+        /// Index of the shard that receives the call.
         shard: u8,
+        /// The simulator's ID for the call, used to report the response.
         call: CallId,
+        /// The request to execute.
         request: ApiRequest,
     },
 }
 
-/// What a shard that somebody else runs said of itself last.
+/// A copy of the last status of a shard that the production runtime executes. It replaces the state machine in `World`,
+/// and ignores all inputs.
 #[derive(Clone, Debug, Default)]
 pub struct ShardMirror {
     status: ShardStatus,
@@ -109,20 +129,23 @@ impl SimStateMachine for ShardMirror {
     }
 }
 
-/// What is under way in a client's connection.
+/// The data in flight from the server to one client.
 #[derive(Clone, Debug, Default)]
 struct ConnStream {
-    /// Bytes that a shard wrote and the client has not read.
+    /// Bytes that a shard has written and the client has not read yet.
     unread: VecDeque<Bytes>,
-    /// How many bytes were read, and what the frames are that end behind so many.
+    /// Total bytes that the client has read.
     read_bytes: u64,
+    /// The decoded frames of each write that is not fully read yet, with the end offset of that write.
     frames: VecDeque<(u64, Vec<Frame>)>,
+    /// Total bytes that the shard has written.
     written_bytes: u64,
 }
 
-/// See the module.
+/// The additional state of a `World` whose shards are executed by the production runtime.
 #[derive(Clone, Debug, Default)]
 pub struct RuntimeAdapter {
+    /// Commands that the runtime has not executed yet, oldest first.
     pub commands: VecDeque<RuntimeCommand>,
     streams: BTreeMap<ConnIx, ConnStream>,
 }
@@ -137,13 +160,14 @@ impl RuntimeAdapter {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Gives an order; false when the heap runs the shards.
+    /// Queues `command` for the runtime. Returns `false`, and does nothing, if the simulator runs the shards.
     pub(super) fn send_to_runtime(&mut self, command: RuntimeCommand) -> bool {
         let queued = self.runtime.as_mut().map(|runtime| runtime.commands.push_back(command));
         queued.is_some()
     }
 
-    /// What a shard should be given, if the shell is to give it; false when the heap runs the shards.
+    /// Converts a shard input into a runtime command, where one is needed. Returns `false`, and does nothing, if the
+    /// simulator runs the shards.
     pub(super) fn forward_input_to_runtime(&mut self, node: usize, shard: u8, input: &Input) -> bool {
         if self.runtime.is_none() {
             return false;
@@ -152,36 +176,41 @@ impl<M: SimStateMachine> World<M> {
             Input::Call { call, request } => {
                 self.send_to_runtime(RuntimeCommand::Call { node, shard, call: *call, request: request.clone() });
             }
-            // Each is for all shards of a node.
+            // These commands apply to the whole node, so send them only once, for shard 0.
             Input::Shutdown if shard == 0 => drop(self.send_to_runtime(RuntimeCommand::Shutdown(node))),
             Input::DiskSpace { low } if shard == 0 => {
                 self.send_to_runtime(RuntimeCommand::DiskSpace { node, low: *low });
             }
-            // The shell hears of everything else by itself.
+            // The runtime produces all other inputs by itself.
             _ => {}
         }
         true
     }
 
-    /// A shard wrote to a client, over real streams; false when the heap carries the frames.
+    /// Records a server write, so that it can be compared with the bytes that the client reads through the runtime.
+    /// Returns `false`, and does nothing, if the simulator runs the shards.
     pub(super) fn forward_write_to_runtime(&mut self, conn: ConnIx, frames: &Frames, decoded: &mut Vec<Frame>) -> bool {
         let recorded = self.runtime.as_mut().map(|runtime| runtime.record_write(conn, frames, std::mem::take(decoded)));
         recorded.is_some()
     }
 
-    /// A client read these bytes: they have to be those that a shard wrote, in that order.
+    /// Handles bytes that a client has read from the runtime. Checks that the shard wrote exactly these bytes in this
+    /// order, and delivers the completed frames to the device.
     pub fn on_client_read(&mut self, conn: ConnIx, mut bytes: Bytes) {
         let Some(stream) = self.runtime.as_mut().map(|runtime| runtime.streams.entry(conn).or_default()) else {
             return;
         };
         while !bytes.is_empty() {
             let Some(next) = stream.unread.front_mut() else {
-                return self
-                    .report_violation("STREAM", format!("connection {conn}: {bytes:?} arrived, and nobody wrote it"));
+                return self.report_violation(
+                    "STREAM",
+                    format!("connection {conn}: client read {bytes:?}, which no shard wrote"),
+                );
             };
             let n = next.len().min(bytes.len());
             if next[..n] != bytes[..n] {
-                let message = format!("connection {conn}: {:?} arrived, {:?} was written", &bytes[..n], &next[..n]);
+                let message =
+                    format!("connection {conn}: client read {:?}, but the shard wrote {:?}", &bytes[..n], &next[..n]);
                 return self.report_violation("STREAM", message);
             }
             bytes.advance(n);
@@ -200,12 +229,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A client's connection ended.
+    /// Handles the end of the stream that a client reads from.
     pub fn on_client_eof(&mut self, conn: ConnIx) {
         self.send_to_client(conn, ToClient::Fin);
     }
 
-    /// An input enters a shard of the process `life`; with the connection that it is about, if a client is known to hold it.
+    /// Observes an input that a shard of the given process incarnation is about to handle. `conn` is the client
+    /// connection that the input belongs to, if it is known.
     pub fn on_runtime_input(&mut self, n: usize, shard: u8, incarnation: u64, conn: Option<ConnIx>, input: &Input) {
         self.inputs += 1;
         if let (Some(conn), Input::ConnReceived { .. }) = (conn, input) {
@@ -222,7 +252,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The first thing that a process hears of a connection, which may have been opened to an earlier one.
+    /// Assigns a connection to the process that first reads from it. The client may have opened the connection while an
+    /// earlier process was running.
     fn bind_conn_to_process(&mut self, incarnation: u64, conn: ConnIx) {
         let c = &mut self.conns[conn as usize];
         if !c.server_open {
@@ -231,12 +262,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// An output leaves a shard; with the connection that it is about. Of persists and answers the world is told by themselves.
+    /// Observes an output of a shard. `conn` is the client connection that the output belongs to, if it is known.
+    /// Persists and API responses are reported separately, through `write_batch` and `on_api_response`.
     pub fn on_runtime_output(&mut self, n: usize, conn: Option<ConnIx>, output: &Output) {
         match (output, conn.map(|conn| ConnId(u64::from(conn)))) {
             (Output::Write { frames, .. }, Some(conn_id)) => self.on_write_output(conn_id, frames),
             (Output::Write { conn: conn_id, .. }, None) => {
-                self.report_violation("CONN", format!("n{n} writes to {conn_id}, of which nothing was read"));
+                self.report_violation("CONN", format!("n{n} wrote to connection {conn_id} before reading from it"));
             }
             (Output::Close { reason, .. }, Some(conn_id)) => self.on_close_output(conn_id, *reason),
             (Output::ShardMsg { msg, .. }, _) => self.on_push_sent(n, msg),
@@ -245,29 +277,29 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// It was carried out. A crash may have waited for that.
+    /// Counts an output that the runtime has executed toward the armed crash of node `n`, which may fire.
     pub fn on_output_executed(&mut self, n: usize, output: &Output) {
         self.count_down_crash(n, trigger_of(output));
     }
 
-    /// The process of a node runs, and is this one.
+    /// Returns `true` if node `n` is up and its process has this incarnation.
     #[must_use]
     pub fn is_running(&self, n: usize, incarnation: u64) -> bool {
         self.is_alive(n, incarnation)
     }
 
-    /// A sync is done. A crash may have waited for that.
+    /// Counts a completed sync toward the armed crash of node `n`, which may fire.
     pub fn on_synced(&mut self, n: usize) {
         self.count_down_crash_on(n, Trigger::Syncs);
     }
 
-    /// A shard made its last promise: the process ends.
+    /// Records that a shard has halted, and ends its process.
     pub fn on_shard_halted(&mut self, n: usize, shard: u8) {
         self.record_event(HistoryEvent::Halted { shard: global_shard_id(n, shard) });
         self.exit(n);
     }
 
-    /// A call did not reach the node, or went with its process.
+    /// Marks a call as lost, because it did not reach the node or because the process ended before it responded.
     pub fn on_call_lost(&mut self, call: CallId) {
         let c = &mut self.history.calls[call.0 as usize];
         if c.ended.is_none() && !std::mem::replace(&mut c.lost, true) {
@@ -275,14 +307,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Runs until that instant.
+    /// Processes all events up to and including time `until`, in nanoseconds, and advances the clock to that time.
     pub fn run_until(&mut self, until: u64) {
         while self.phase != super::Phase::Finished && self.heap.next_at().is_some_and(|at| at <= until) && self.step() {
         }
         self.now = self.now.max(until);
     }
 
-    /// When something happens next.
+    /// Returns the time of the next event in nanoseconds, or `None` if no event is scheduled.
     #[must_use]
     pub fn next_event_at(&self) -> Option<u64> {
         self.heap.next_at()
@@ -290,13 +322,13 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl World<ShardMirror> {
-    /// After a turn of a shard: what it says of itself.
+    /// Copies the status of `real_shard` into its mirror after a turn, and runs the checks that follow a turn.
     pub fn update_mirror(&mut self, n: usize, shard: u8, real_shard: &Shard) {
         let (slots, shards) = (self.scenario.node.slots, self.scenario.node.shards);
         let is_own_slot = |slot: SlotId| shard_of(slot, shards).0 == shard;
         let served_slots =
             (0..slots).map(SlotId).filter(|s| is_own_slot(*s) && SimStateMachine::leads_slot(real_shard, *s)).collect();
-        // Nobody asks for other replicas than the open ones before the final reads are over.
+        // Until the final reads are complete, only the status of watched replicas is needed.
         let is_needed = |channel| self.recovery.final_reads_ok || self.replicas.is_watched(n, shard, channel);
         let keys = (0..).zip(&self.history.channels).filter(|(channel, _)| is_needed(*channel)).map(|(_, c)| &c.key);
         let channels =

@@ -1,11 +1,13 @@
-//! Mail between nodes, as its senders and receivers note it. `SHARD-MSG`: within a link it arrives once, in order and unchanged, and in no
-//! other link. `ADDRESS`: it reaches no other process than the one that it is for, so an answer reaches only the one that asked.
+//! Checks the delivery of shard messages between nodes, using the observations of senders and receivers.
+//!
+//! - `SHARD-MSG`: a message arrives at most once, in order, unchanged, and only on the link on which it was sent.
+//! - `ADDRESS`: a message reaches only the process that it is addressed to, so a response reaches only its requester.
 
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::ids::{NodeId, ShardAddr, ShardId};
 use wukong_core::observation::ShardMsgTrace;
 
-/// What was sent and has not arrived: by sender, node and shard of the receiver, and link.
+/// Shard messages that were sent and have not arrived, keyed by sender, receiving node, receiving shard and link.
 #[derive(Debug, Default)]
 pub struct InFlightMsgs(BTreeMap<(ShardAddr, NodeId, ShardId, u64), VecDeque<ShardMsgTrace>>);
 
@@ -18,18 +20,21 @@ impl InFlightMsgs {
         self.queue(msg).push_back(*msg);
     }
 
-    /// The rule that its arrival breaks, and how.
+    /// Records the arrival of `msg`. If the arrival violates an invariant, returns the invariant's name and a
+    /// description.
     pub fn on_arrived(&mut self, msg: &ShardMsgTrace) -> Option<(&'static str, String)> {
         let (queue, mut intended_to) = (self.queue(msg), None);
-        // Mail for a process that is over has to be dropped.
+        // Skip messages for another incarnation, which the receiver must have dropped.
         while let Some(other) = queue.front().filter(|sent| sent.to != msg.to) {
             intended_to = intended_to.or((other.checksum == msg.checksum).then_some(other.to));
             queue.pop_front();
         }
         match (queue.pop_front(), intended_to) {
             (Some(next), _) if next == *msg => None,
-            (_, Some(intended_to)) => Some(("ADDRESS", format!("{msg:?} arrived, and it was for {intended_to:?}"))),
-            (next, None) => Some(("SHARD-MSG", format!("{msg:?} arrived, and the next that was sent is {next:?}"))),
+            (_, Some(intended_to)) => {
+                Some(("ADDRESS", format!("{msg:?} arrived, but it was addressed to {intended_to:?}")))
+            }
+            (next, None) => Some(("SHARD-MSG", format!("{msg:?} arrived, but the next message sent was {next:?}"))),
         }
     }
 }
@@ -39,7 +44,8 @@ mod tests {
     use super::*;
     use wukong_core::ids::Incarnation;
 
-    /// Each mail is the receiver's process, the link, and a checksum.
+    /// Returns the first violated invariant. Each message is given as the receiver's incarnation, the link and a
+    /// checksum.
     fn violated_rule(sent: &[(u64, u64, u32)], arrived: &[(u64, u64, u32)]) -> Option<&'static str> {
         let address = |node, incarnation| ShardAddr::new(NodeId(node), Incarnation(incarnation), ShardId(0));
         let trace = |&(incarnation, link, checksum): &_| ShardMsgTrace {

@@ -1,4 +1,6 @@
-//! The storage thread: one queue for all shards; what waits is synced together, tokens complete in order.
+//! Simulates the storage thread of a node, including disk faults.
+//!
+//! All shards share one queue. Queued batches are synced together (group commit), and persists complete in order.
 
 use super::net::global_shard_id;
 use super::{Event, World};
@@ -12,9 +14,10 @@ use wukong_core::ids::OpId;
 use wukong_core::store::{Load, QueryResult, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 
-/// What could not be read is read again after this.
+/// Time after which the core retries a failed load, in nanoseconds.
 const LOAD_RETRY_INTERVAL: u64 = wukong_core::limits::READ_RETRY_INTERVAL.as_nanos() as u64;
 
+/// A persist whose batch is written but not synced yet.
 #[derive(Clone, Copy, Debug)]
 struct PendingPersist {
     shard: u8,
@@ -22,30 +25,40 @@ struct PendingPersist {
     batch_no: u64,
 }
 
-/// The disk and who waits for it.
+/// The disk of a node, its pending persists and its active faults. Times are in nanoseconds.
 #[derive(Debug, Default)]
 pub struct Storage {
+    /// The stored data, which survives restarts.
     pub disk: Disk,
-    /// Written, not part of a sync yet.
+    /// Persists that are written but not yet part of a sync.
     queue: Vec<PendingPersist>,
-    /// Some of the queue wants a sync now.
+    /// `true` if a persist in `queue` needs a sync as soon as possible.
     sync_requested: bool,
+    /// The persists that the sync in progress covers. `None` if no sync is in progress.
     syncing: Option<Vec<PendingPersist>>,
-    /// A write failed: this process writes nothing more.
+    /// The error of the first failed write or sync. After it, all writes of this process fail.
     failed: Option<StoreFault>,
+    /// No sync completes before this time.
     pub stall_until: u64,
+    /// Syncs that start before this time take `extra_sync_latency` longer.
     pub slow_until: u64,
+    /// Additional latency of each sync while the disk is slow.
     pub extra_sync_latency: u64,
+    /// Writes fail with `StoreFault::Full` until this time.
     pub full_until: u64,
-    /// Space is low, and the shards are told.
+    /// The shards are told that disk space is low until this time.
     pub low_space_until: u64,
+    /// Syncs fail until this time.
     pub sync_error_until: u64,
+    /// Loads fail randomly, completely or in part, until this time.
     pub read_error_until: u64,
-    /// Rows that the next load cannot read which asks for them, and how many such loads pass before.
+    /// Armed load errors. Each entry holds the kind of row that cannot be read, and the number of matching loads that
+    /// succeed first.
     pub load_errors: Vec<(RowKind, u32)>,
 }
 
 impl Storage {
+    /// Resets the in-memory state for a new process. The disk contents and the active faults remain.
     pub fn restart(&mut self) {
         self.queue.clear();
         self.sync_requested = false;
@@ -53,6 +66,7 @@ impl Storage {
         self.failed = None;
     }
 
+    /// Ends all disk faults. A process whose write has already failed still cannot write.
     pub fn clear_faults(&mut self) {
         self.stall_until = 0;
         self.slow_until = 0;
@@ -63,13 +77,13 @@ impl Storage {
         self.load_errors = Vec::new();
     }
 
-    /// A write failed: what this process has in memory reaches the disk no more.
+    /// Returns `true` if a write or sync has failed, so that the current process can persist nothing more.
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         self.failed.is_some()
     }
 
-    /// A persist has started and not completed.
+    /// Returns `true` if a persist has started and not completed.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.syncing.is_some() || !self.queue.is_empty()
@@ -87,10 +101,11 @@ impl<M: SimStateMachine> World<M> {
         self.start_sync(n);
     }
 
-    /// Writes a batch; its number.
+    /// Writes `batch` to the disk of node `n` without syncing it, and runs the checks on written rows. Returns the
+    /// batch number.
     ///
     /// # Errors
-    /// The disk takes nothing any more.
+    /// Fails if the disk is full, or if an earlier write or sync of this process failed.
     pub fn write_batch(&mut self, n: usize, batch: &WriteBatch) -> Result<u64, StoreFault> {
         if self.nodes[n].storage.failed.is_none() && self.now < self.nodes[n].storage.full_until {
             self.nodes[n].storage.failed = Some(StoreFault::Full);
@@ -108,10 +123,10 @@ impl<M: SimStateMachine> World<M> {
         Ok(batch_no)
     }
 
-    /// Makes everything up to a batch durable.
+    /// Makes all batches up to and including `batch_no` durable on node `n`.
     ///
     /// # Errors
-    /// The sync failed, now or before.
+    /// Fails if a `sync-error` fault is active, or if an earlier write or sync of this process failed.
     pub fn sync_to(&mut self, n: usize, batch_no: u64) -> Result<(), StoreFault> {
         let storage = &mut self.nodes[n].storage;
         if let Some(fault) = storage.failed.or_else(|| (self.now < storage.sync_error_until).then_some(StoreFault::Io))
@@ -141,7 +156,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::SyncDone { node: n, incarnation });
     }
 
-    /// How long a sync takes that begins now, if nobody looks at it in between.
+    /// Returns a random duration for a sync that starts now, in nanoseconds. It includes the rest of a current disk
+    /// stall, but not faults that start later.
     pub fn sync_duration(&mut self, n: usize) -> u64 {
         let stall = self.nodes[n].storage.stall_until.saturating_sub(self.now);
         stall + self.sync_latency(n)
@@ -171,7 +187,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         if persists.len() > 1 {
-            self.coverage.batches_merged += 1;
+            self.coverage.batches_grouped += 1;
         }
         let incarnation = self.incarnation(n);
         for persist in persists {
@@ -183,7 +199,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Lazy batches do not wait for ever.
+    /// Syncs any queued batches, so that lazy writes eventually become durable, and schedules the next lazy sync.
     pub(super) fn on_lazy_sync(&mut self, n: usize) {
         if !self.nodes[n].storage.queue.is_empty() {
             self.nodes[n].storage.sync_requested = true;
@@ -193,7 +209,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(self.scenario.time.lazy_sync.0, Event::LazySync { node: n, incarnation });
     }
 
-    /// A load sees every persist its shard started before it, and whatever else is written until it is answered.
+    /// Starts a load, which randomly reads the disk either now or when it completes. It sees every persist that its
+    /// shard started earlier, and may see later writes.
     pub(super) fn start_load(&mut self, n: usize, shard: u8, op: OpId, load: Load) {
         let (from, to) = self.scenario.time.load;
         let delay = self.rng.disk.between(from, to);
@@ -212,9 +229,9 @@ impl<M: SimStateMachine> World<M> {
         self.deliver_completion(n, shard, op, completion);
     }
 
-    /// The answer to a load, faults of this disk included.
+    /// Executes `load` on the disk of node `n`, applies the active read faults, and returns the completion.
     pub fn read_with_faults(&mut self, n: usize, load: &Load) -> Completion {
-        // Keys that memory does not know are asked of what is synced, or of more.
+        // Such a load only has to see synced data, so hide the unsynced writes half of the time.
         if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
             return Completion::Loaded(execute_load(&SyncedView(&self.nodes[n].storage.disk), load));
         }
@@ -223,7 +240,7 @@ impl<M: SimStateMachine> World<M> {
             if self.rng.disk.chance(300) {
                 return Completion::Loaded(Err(StoreFault::Io));
             }
-            // Some rows cannot be read, the others of the same load can.
+            // Fail only some queries of the load.
             let mut results = execute_load(&self.nodes[n].storage.disk, load);
             for result in results.iter_mut().flatten() {
                 if self.rng.disk.chance(500) {
@@ -243,7 +260,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Which query of a load cannot be answered, if any. Every other time a list changes right behind it.
+    /// Returns the index of the query that an armed load error makes fail, if any. Half of the time, also schedules a
+    /// membership change before the load is retried.
     fn inject_load_error(&mut self, n: usize, load: &Load) -> Option<usize> {
         let load_errors = &mut self.nodes[n].storage.load_errors;
         for i in 0..load_errors.len() {

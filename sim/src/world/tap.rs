@@ -1,5 +1,5 @@
-//! The tap: every frame the server writes is decoded at the instant it leaves the shard, and judged against the disk
-//! as it is then.
+//! The tap intercepts everything that the server sends to clients and backends. It decodes each frame and API response
+//! at the moment it leaves the shard, and checks it against the disks as they are at that moment.
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -12,10 +12,11 @@ use wukong_core::output::Frames;
 use wukong_proto::{ConnAck, Frame, ReasonCode, SendAck, decode_one};
 
 impl<M: SimStateMachine> World<M> {
+    /// Handles `Output::Write`: decodes and checks each frame, then sends the frames to the client.
     pub(super) fn on_write_output(&mut self, conn_id: ConnId, frames: &Frames) {
         let conn = conn_id.0 as ConnIx;
         let Some(c) = self.conns.get(conn as usize) else {
-            self.report_violation("CONN", format!("Write for connection {conn_id}, which never was"));
+            self.report_violation("CONN", format!("Write for unknown connection {conn_id}"));
             return;
         };
         let (n, incarnation, closing) = (c.node, self.incarnation(c.node), c.closing);
@@ -25,7 +26,7 @@ impl<M: SimStateMachine> World<M> {
         let mut decoded = Vec::with_capacity(frames.len());
         let mut bytes = 0;
         for chunk in frames {
-            // A crash between two frames: the others never leave.
+            // If the process crashes between two frames, the remaining frames are never sent.
             if !self.is_alive(n, incarnation) {
                 break;
             }
@@ -47,13 +48,13 @@ impl<M: SimStateMachine> World<M> {
                         decoded.push(frame);
                     }
                     Ok(None) => {
-                        self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a part of a frame" });
+                        self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "an incomplete frame" });
                         break;
                     }
                     Err(_) => {
                         self.record_event(HistoryEvent::ProtocolViolation {
                             conn,
-                            reason: "a frame that does not decode",
+                            reason: "a frame that cannot be decoded",
                         });
                         break;
                     }
@@ -89,7 +90,10 @@ impl<M: SimStateMachine> World<M> {
                 self.coverage.disconnects += 1;
                 self.record_event(HistoryEvent::Disconnect { conn, reason: d.reason.0 });
             }
-            _ => self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a frame no server sends" }),
+            _ => self.record_event(HistoryEvent::ProtocolViolation {
+                conn,
+                reason: "a frame type that only clients may send",
+            }),
         }
     }
 
@@ -98,21 +102,22 @@ impl<M: SimStateMachine> World<M> {
         if !c.json && c.version < 5 {
             self.record_event(HistoryEvent::ProtocolViolation {
                 conn,
-                reason: "an EVENT for a client that does not know it",
+                reason: "an EVENT for a protocol version that does not support it",
             });
         }
         if !wukong_proto::events::is_json(&event.data) {
-            self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "an EVENT whose data are not JSON" });
+            self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "an EVENT whose data is not JSON" });
         }
         match event.id.strip_prefix('e').and_then(|call| call.parse().ok()) {
             Some(call) => self.record_event(HistoryEvent::EventOut { conn, call }),
             None => {
-                self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "an EVENT that no back end sent" })
+                self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "an EVENT that no backend sent" })
             }
         }
     }
 
-    /// What a client sees, without times, ids and keys: equal for equal behaviour.
+    /// Adds `frame` to the hash of client-visible behavior. Omits timestamps, message IDs and keys, so that equal
+    /// behavior gives equal hashes.
     fn hash_visible_frame(&mut self, frame: &Frame) {
         let trace = &mut self.visible_trace;
         trace.add_u64(frame.kind() as u64);
@@ -170,11 +175,14 @@ impl<M: SimStateMachine> World<M> {
             let c = &mut self.conns[conn as usize];
             c.logged_in = true;
             c.keys = keys;
-            // What the keys make of nothing tells them apart.
+            // The ciphertext of an empty payload serves as a fingerprint of the keys.
             if let Some(keys) = &c.keys
                 && !self.coverage.sessions.insert(keys.encrypt(b""))
             {
-                self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "keys of another connection" });
+                self.record_event(HistoryEvent::ProtocolViolation {
+                    conn,
+                    reason: "a CONNACK that reuses the keys of another connection",
+                });
             }
         }
         *self.coverage.connacks.entry(ack.reason.0).or_default() += 1;
@@ -193,7 +201,7 @@ impl<M: SimStateMachine> World<M> {
         let Some(intent) = intent else {
             self.record_event(HistoryEvent::ProtocolViolation {
                 conn,
-                reason: "a SENDACK for a client_seq never sent",
+                reason: "a SENDACK for a client_seq that was never sent",
             });
             return;
         };
@@ -225,22 +233,22 @@ impl<M: SimStateMachine> World<M> {
         self.record_event(HistoryEvent::AckOut { conn, intent, id, seq, reason, violations });
     }
 
-    /// An API call was answered.
+    /// Checks the response to an API call and records it in the history.
     pub fn on_api_response(&mut self, call: CallId, response: ApiResponse) {
         if self.try_take_retention_response(call, &response) {
             return;
         }
         let now = self.now;
         let Some(c) = self.history.calls.get(call.0 as usize) else {
-            self.report_violation("CALL", format!("an answer to call {call}, which never was made"));
+            self.report_violation("CALL", format!("response to unknown call {call}"));
             return;
         };
         if c.ended.is_some() {
-            self.report_violation("CALL", format!("a second answer to call {call}"));
+            self.report_violation("CALL", format!("second response to call {call}"));
             return;
         }
         let channels: Vec<_> = c.bounds.iter().map(|(c, _, _)| *c).collect();
-        self.log_event(format_args!("call {call} is answered {response:?}"));
+        self.log_event(format_args!("call {call} returns {response:?}"));
         let mut durable = true;
         let mut highest = Vec::with_capacity(channels.len());
         if self.options.oracles {
@@ -253,7 +261,7 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         self.tap_send_result(call, &response);
-        // What was given up here may still be carried out at another node.
+        // A call that this node abandoned may still take effect at another node, so its seqs have no upper bound.
         if self.nodes.len() > 1 && matches!(response, ApiResponse::Refused(_)) {
             highest.fill(u64::MAX);
         }
@@ -267,7 +275,7 @@ impl<M: SimStateMachine> World<M> {
         self.on_call_ended(call);
     }
 
-    /// A message of the API was answered for: it stands by then.
+    /// Checks that a message is durable when the API acknowledges it with a seq.
     fn tap_send_result(&mut self, call: CallId, response: &ApiResponse) {
         let (ApiResponse::Sent(result), Some(intent)) = (response, self.history.calls[call.0 as usize].intent) else {
             return;
@@ -293,7 +301,8 @@ impl<M: SimStateMachine> World<M> {
         self.history.calls[call.0 as usize].violations = violations;
     }
 
-    /// The process died: calls in flight were lost. Token calls are made again: devices use the token already.
+    /// Marks the in-flight calls of node `n` as lost after its process has ended. `SetToken` calls are retried, because
+    /// the devices already use the new token.
     pub(super) fn mark_calls_lost(&mut self, n: usize) {
         let mut lost = Vec::new();
         for (i, c) in self.history.calls.iter_mut().enumerate().rev().take(5_000) {

@@ -1,4 +1,5 @@
-//! RECV at the tap: right message, right view, right keys (INV-20, INV-21).
+//! Checks each RECV frame as it leaves the server. It must carry the correct message, with the fields that this
+//! recipient should see, encrypted with the connection's keys (INV-20, INV-21).
 
 use super::World;
 use crate::state_machine::SimStateMachine;
@@ -31,7 +32,7 @@ impl<M: SimStateMachine> World<M> {
         let Some(intent) = intent else {
             self.record_event(HistoryEvent::ProtocolViolation {
                 conn,
-                reason: "a RECV whose payload no client sent, or with other keys",
+                reason: "a RECV with a payload that no client sent, or encrypted with the wrong keys",
             });
             return;
         };
@@ -40,7 +41,7 @@ impl<M: SimStateMachine> World<M> {
         let Some(channel) = i.channel else {
             self.record_event(HistoryEvent::ProtocolViolation {
                 conn,
-                reason: "a RECV of a message that had to be refused",
+                reason: "a RECV of a message that should have been rejected",
             });
             return;
         };
@@ -101,7 +102,8 @@ impl<M: SimStateMachine> World<M> {
         });
     }
 
-    /// Which message of a batch it is: that between its sender and whom it names.
+    /// Returns the intent of a batch send that `recv` delivers to `user`, identified by its person channel. Returns
+    /// `first` if none matches.
     fn intent_in_batch(&self, first: IntentIx, user: UserIx, recv: &Recv) -> IntentIx {
         let i = &self.history.intents[first as usize];
         let intents = first..first + i.batch.max(1);
@@ -116,7 +118,7 @@ impl<M: SimStateMachine> World<M> {
     }
 }
 
-/// A client_msg_no that the server makes: 32 hex digits, and a 0.
+/// Returns `true` if `msg_no` looks like a server-generated `client_msg_no`: 32 hex digits followed by `0`.
 pub(super) fn is_generated_msg_no(msg_no: &str) -> bool {
     msg_no.len() == 33 && msg_no.bytes().all(|b| b.is_ascii_hexdigit())
 }

@@ -1,4 +1,5 @@
-//! Several nodes: fresh worlds hold and repeat, scripts look the same whatever the timing, and a cluster that cannot serve fails.
+//! Simulation tests with several nodes: generated scenarios pass and are deterministic, scripted results do not depend
+//! on timing, and a cluster without a majority fails.
 
 use wukong_check::clock::{MS, SEC, US};
 use wukong_check::scenario::fault::{Fault, FaultFields, FaultKind, Target};
@@ -22,11 +23,14 @@ fn generated_seeds_pass_and_are_deterministic() {
         assert_eq!((a.trace_hash, a.inputs), (b.trace_hash, b.inputs), "seed {seed}");
         let node = Node { hash_seed: 0xDEC0_DE00, ..scenario.node };
         let rehashed = run_scenario(&Scenario { node, ..scenario });
-        assert_eq!(a.visible_hash, rehashed.visible_hash, "seed {seed}: another hash seed changes what clients see");
+        assert_eq!(
+            a.visible_hash, rehashed.visible_hash,
+            "seed {seed}: the results that clients observe depend on the hash seed"
+        );
     }
 }
 
-/// What users do and see by a script does not depend on timing; what differs is said.
+/// Also checks that a real difference, one message less, is reported.
 #[test]
 fn scripted_external_view_does_not_depend_on_timing() {
     for seed in 0..4 {
@@ -51,7 +55,7 @@ fn scripted_external_view_does_not_depend_on_timing() {
 
 #[test]
 fn run_without_majority_fails() {
-    // A run in which nothing can be stored must not pass: two of three nodes never come back.
+    // Two of the three nodes never restart, so nothing can be stored. Such a run must not pass.
     let crash_permanently = |n| {
         let fields =
             FaultFields { at: Nanos(SEC), node: Target::Node(n), down: Nanos(100_000 * SEC), ..FaultFields::default() };

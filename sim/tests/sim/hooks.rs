@@ -1,4 +1,4 @@
-//! The oracles of hooks object when what receivers and checkers saw in a good run is falsified.
+//! Tests the hook oracles: each must report a violation when the recorded hook calls of a passing run are falsified.
 
 use wukong_check::clock::SEC;
 use wukong_check::history::hooks::HookExchange;
@@ -26,7 +26,7 @@ fn is_notify_for(x: &HookExchange, kind: FeedKind) -> bool {
 #[test]
 fn hook_oracles_detect_falsified_histories() {
     let name = "hook_faults_with_crash_and_shutdown.scn";
-    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("it is kept");
+    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("scenario file exists");
     let mut world = World::<Shard>::new(load(&file).unwrap(), RunOptions::default());
     world.run();
     assert_eq!(finish(&mut world).violations, []);
@@ -42,12 +42,12 @@ fn hook_oracles_detect_falsified_histories() {
     };
     for (kind, invariant) in FeedKind::ALL.into_iter().zip(["INV-23", "INV-22", "ONLINE-STATUS", "STREAM-END"]) {
         assert_detected(invariant, "", &|h| h.hooks.exchanges.retain(|x| !is_notify_for(x, kind)));
-        assert_detected(invariant, "again", &|h| {
+        assert_detected(invariant, "duplicate", &|h| {
             let duplicate = |x: &HookExchange| vec![x.clone(); 1 + usize::from(is_notify_for(x, kind))];
             h.hooks.exchanges = h.hooks.exchanges.iter().flat_map(duplicate).collect();
         });
     }
-    for (invariant, text) in [("ONLINE-STATUS", "by the lines"), ("STREAM-END", "readers see")] {
+    for (invariant, text) in [("ONLINE-STATUS", "wrong online counts"), ("STREAM-END", "the final read returned")] {
         assert_detected(invariant, text, &|h| {
             items(h).for_each(|item| match item {
                 HookItem::Status { line, .. } => line.total_online_count += 1,
@@ -63,17 +63,19 @@ fn hook_oracles_detect_falsified_histories() {
             }
         }
     });
-    assert_detected("DEAD-LETTER", "gone", &|h| h.hooks.remaining_dead_letters.clear());
-    assert_detected("DEAD-LETTER", "not earned", &|h| {
+    assert_detected("DEAD-LETTER", "disappeared", &|h| h.hooks.remaining_dead_letters.clear());
+    assert_detected("DEAD-LETTER", "not justified", &|h| {
         h.hooks.dead_letters.values_mut().for_each(|l| l.dead_letter.cause = DeadLetterCause::Rejected)
     });
-    assert_detected("DEAD-LETTER", "not earned", &|h| h.hooks.feeds.iter_mut().for_each(|f| f.max_retry_age.0 *= 100));
+    assert_detected("DEAD-LETTER", "not justified", &|h| {
+        h.hooks.feeds.iter_mut().for_each(|f| f.max_retry_age.0 *= 100)
+    });
     assert_detected("INV-52", "verdicts allow", &|h| {
         let last = h.hooks.exchanges.iter_mut().filter(|x| x.call.to.0 == 17);
         last.flat_map(|x| &mut x.result).for_each(|(_, result)| *result = HookResult::Denied(ReasonCode::BAN));
     });
-    assert_detected("INV-52", "asked as ever", &|h| h.hooks.exchanges.iter_mut().for_each(|x| x.result = None));
-    assert_detected("INV-52", "for others", &|h| {
+    assert_detected("INV-52", "breaker did not open", &|h| h.hooks.exchanges.iter_mut().for_each(|x| x.result = None));
+    assert_detected("INV-52", "late SENDACK", &|h| {
         h.events.iter_mut().filter(|(_, e)| matches!(e, Event::AckOut { .. })).for_each(|(at, _)| *at += 2 * SEC);
     });
 }

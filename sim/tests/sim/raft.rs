@@ -1,4 +1,5 @@
-//! Kept plans of replication groups hold, and runs repeat.
+//! Tests of the Raft simulator: regression plans and generated plans pass, runs are deterministic, and the analysis
+//! tools work.
 
 use wukong_sim::cli::raft::load;
 use wukong_sim::cli::scenarios_in;
@@ -34,7 +35,7 @@ fn generated_seeds_pass_and_are_deterministic() {
 
 #[test]
 fn run_without_clients_fails_liveness_check() {
-    // The oracles see a cluster in which nothing can be stored: a run that judges nothing would pass.
+    // Without clients nothing is committed, so the safety checks would pass trivially. The liveness check must fail.
     let mut plan = Plan::generate(1, 3_000);
     plan.clients = 0;
     let outcome = run(&plan, RunOptions::default());
@@ -61,10 +62,10 @@ fn replica_state_is_explained() {
     let target = ExplainTarget::Replica { node: 0, group: 0, until: 2_500 };
     let chain = explain(&plan, RunOptions::default(), target, 30).unwrap();
     assert!(chain.links.len() == 30 && chain.violation.is_none());
-    // Causes come first, and each is of a later fact in the chain.
+    // Each fact precedes its effect, and each effect is also in the chain.
     assert!(chain.links.iter().all(|l| l.fact <= l.effect && chain.links.iter().any(|x| x.fact == l.effect)));
     assert!(
-        explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 30).unwrap_err().contains("nothing fails")
+        explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 30).unwrap_err().contains("no violation")
     );
 }
 
@@ -77,7 +78,7 @@ fn exhaustive_search_finds_no_violation() {
         assert!(result.violation.is_none(), "{:?}", result.violation);
         assert!(result.complete && result.states > 50, "{} states", result.states);
     }
-    // Part of what `make exhaustive` looks at.
+    // The first 3,000 states of the search that `make exhaustive` runs.
     for assigned in [false, true] {
         let result = search(assigned, Bounds::default(), None, 3_000);
         assert!(result.violation.is_none(), "{:?}", result.violation);

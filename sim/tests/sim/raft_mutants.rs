@@ -1,4 +1,4 @@
-//! Planted bugs of replication: what explains one, what finds one from a cloned state, and what small worlds show.
+//! Tests the Raft simulator's tools (`explain`, `explore` and the exhaustive search) against mutants.
 
 use std::path::Path;
 use wukong_core::mutants::RaftMutant;
@@ -14,15 +14,15 @@ fn options_with(mutant: RaftMutant) -> RunOptions {
     RunOptions { mutant: Some(mutant), ..RunOptions::default() }
 }
 
-/// The kept scenario of a mutant, with the first seed that shows it.
+/// Returns the handwritten plan for `mutant`, with the first seed that produces a violation.
 fn failing_plan(mutant: RaftMutant) -> Plan {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios/raft/mutants");
     let plan = load(&folder.join(format!("{mutant:?}.scn"))).unwrap();
     let mut plans = (0..24).map(|offset| Plan { seed: plan.seed + offset, ..plan.clone() });
-    plans.find(|p| !run(p, options_with(mutant)).violations.is_empty()).expect("some seed shows it")
+    plans.find(|p| !run(p, options_with(mutant)).violations.is_empty()).expect("no seed detects the mutant")
 }
 
-/// Whether the chain holds a fact of this node whose text contains all of these.
+/// Returns `true` if `chain` has a fact for `node` whose text contains all of `words`.
 fn has_fact(chain: &CausalChain, node: Option<usize>, words: &[&str]) -> bool {
     let mentions =
         |w: &&str, f: &wukong_sim::raft::recorder::Fact| f.description.contains(*w) || f.changes.contains(*w);
@@ -37,14 +37,15 @@ fn election_by_index_mutant_is_explained() {
     assert_eq!(v.invariant, "I8");
     let leader = usize::from(v.message.as_bytes()[1] - b'0');
     assert!(chain.links.len() <= 40);
-    // It became leader by a vote of one that held something newer; that had been committed; and that voter had restarted.
+    // The chain must show that the leader won with the vote of a node that had a newer entry, that this entry was
+    // committed, and that the voter had restarted.
     assert!(has_fact(&chain, Some(leader), &["VoteResp: true", "Leader"]), "{}", chain.to_table());
     let voter = (0..3).find(|n| has_fact(&chain, Some(*n), &["is durable", "votes for"]) && *n != leader);
     let voter = voter.unwrap_or_else(|| panic!("no vote in\n{}", chain.to_table()));
-    assert!(has_fact(&chain, Some(voter), &["starts again"]), "{}", chain.to_table());
+    assert!(has_fact(&chain, Some(voter), &["boots"]), "{}", chain.to_table());
     assert!((0..3).any(|n| has_fact(&chain, Some(n), &["Fetch", "commits"])), "{}", chain.to_table());
     assert!(chain.to_table().contains("crash-all, for 60 ms"), "{}", chain.to_table());
-    // Recording changes nothing.
+    // Recording the facts must not change the run.
     assert_eq!(run(&plan, options_with(RaftMutant::ElectionByIndex)).violations.first().map(|f| f.at), Some(v.at));
 }
 
@@ -53,7 +54,7 @@ fn no_boot_stickiness_mutant_is_explained() {
     let plan = failing_plan(RaftMutant::NoBootStickiness);
     let chain =
         explain(&plan, options_with(RaftMutant::NoBootStickiness), ExplainTarget::Failure(Some("I22")), 40).unwrap();
-    assert!(has_fact(&chain, Some(0), &["read by lease", "returns"]), "{}", chain.to_table());
+    assert!(has_fact(&chain, Some(0), &["lease read", "returns"]), "{}", chain.to_table());
     assert!(has_fact(&chain, Some(2), &["VoteResp: true", "Leader"]), "{}", chain.to_table());
     assert!(has_fact(&chain, Some(1), &["votes for n2"]), "{}", chain.to_table());
     let other = explain(&plan, options_with(RaftMutant::NoBootStickiness), ExplainTarget::Failure(Some("I14")), 40);
@@ -63,13 +64,13 @@ fn no_boot_stickiness_mutant_is_explained() {
 #[test]
 fn explore_finds_mutant_in_branch() {
     let options = options_with(RaftMutant::VoteLost);
-    // A main line that does not show it, whose state at some event has futures that do.
+    // Find a plan that passes, but has a failing branch when it is forked at event 4,000.
     let passing_plans =
         (0..20).map(|seed| Plan::generate(seed, 8_000)).filter(|p| run(p, options).violations.is_empty());
     let mut results = passing_plans.filter_map(|plan| explore(&plan, options, 4_000, 20, 20_000).ok());
-    let result = results.find(|f| !f.failures.is_empty()).expect("some future shows it");
+    let result = results.find(|f| !f.failures.is_empty()).expect("no branch detects the mutant");
     for failure in &result.failures {
-        // From the start, by its text.
+        // The plan text alone must reproduce the failure from the start.
         let replay = run(&Plan::parse(&failure.plan.to_text()).unwrap(), options);
         let first = replay.violations.first().map(|v| (v.invariant, v.at, v.message.clone()));
         assert_eq!(first, Some((failure.violation.invariant, failure.violation.at, failure.violation.message.clone())));

@@ -1,4 +1,4 @@
-//! Kept scenarios and a few fresh seeds against the real core.
+//! Runs the scenario files and a few generated scenarios against the real core.
 
 use wukong_check::scenario::plan;
 use wukong_core::Shard;
@@ -13,7 +13,7 @@ fn check_part(folder: &str, at_least: usize, part: usize, parts: usize) {
     let files = scenarios_in(folder);
     assert!(files.len() >= at_least.max(parts), "only {} scenarios in `{folder}`", files.len());
     for file in files.iter().skip(part).step_by(parts) {
-        // Shown if the core panics.
+        // The test harness shows this line if the core panics.
         println!("running {}", file.display());
         let outcome = run::<Shard>(load(file).unwrap(), RunOptions::default());
         assert_eq!(outcome.violations, [], "{}", file.display());
@@ -69,7 +69,7 @@ fn generated_seeds_pass_and_are_deterministic() {
 #[test]
 fn slow_readers_are_closed_with_both_close_reasons() {
     let name = "slow_readers_catch_up_or_are_closed.scn";
-    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("it is kept");
+    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("scenario file exists");
     let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
     assert_eq!(missing(&coverage, &["core.lagging_too_many_messages", "close.Lagging", "close.SlowReader"]), [""; 0]);
 }

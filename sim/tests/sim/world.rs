@@ -1,4 +1,4 @@
-//! The world with a stub of a server: crashes lose what was not synced and nothing else, and runs repeat.
+//! Tests the simulator itself with a stub server: runs are deterministic, and a crash loses only unsynced writes.
 
 use wukong_check::scenario::Scenario;
 use wukong_sim::run::{Outcome, run};
@@ -7,7 +7,8 @@ use wukong_sim::world::{RunOptions, World};
 
 fn scenario(faults: &str) -> Scenario {
     let text = format!(
-        "wukong-scenario 1\nseed 7\nnode shards=2\nrun length=5s\npopulation users=4 devices=2 think=50ms sync=0\n{faults}"
+        "wukong-scenario 1\nseed 7\nnode shards=2\nrun length=5s\n\
+         population users=4 devices=2 think=50ms sync=0\n{faults}"
     );
     Scenario::parse(&text).unwrap()
 }

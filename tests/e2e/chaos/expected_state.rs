@@ -1,4 +1,4 @@
-//! What the users and the webhook were told, and its comparison with what is stored.
+//! Records the acks, deliveries and webhook calls of a chaos run, and compares them with the stored messages.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,31 +7,33 @@ use std::time::{Duration, Instant};
 use wukong_client::{Channel, Message, ReasonCode};
 use wukong_tests::support::{SenderLog, SentMessage, StoredMessage, consistency};
 
-/// Each has one partner, and is in two groups of four.
+/// Number of users. Each user is in one person channel and in two groups of four members.
 pub const USERS: usize = 24;
 pub const GROUPS: usize = USERS / 2;
-/// Who waits for so many acks in a channel writes nothing new there.
+/// Maximum number of unacknowledged messages per user and channel. At the limit, the user writes no new messages there.
 const UNACKED_MAX: usize = 32;
+/// Maximum number of examples that the report prints for each kind of violation.
 const EXAMPLES_MAX: usize = 5;
-/// Longer ones are named when they end, behind their fault.
+/// A failover that takes longer than this is printed when it ends, below the line of its fault.
 const SLOW_FAILOVER_THRESHOLD: Duration = Duration::from_millis(500);
 
 pub fn uid(user: usize) -> String {
     format!("user{user}")
 }
 
-/// A message; as text, its `client_msg_no`.
+/// Identifies a message. The `Display` form is used as its `client_msg_no`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageKey {
     pub channel: usize,
     user: usize,
+    /// Index of the message among those that `user` wrote to `channel`.
     number: usize,
 }
 
 impl MessageKey {
     pub fn parse(text: &str) -> MessageKey {
         let parts: Vec<usize> = text.split('-').flat_map(str::parse).collect();
-        let [channel, user, number] = parts[..] else { panic!("nobody has sent {text}") };
+        let [channel, user, number] = parts[..] else { panic!("unknown client_msg_no {text}") };
         MessageKey { channel, user, number }
     }
 
@@ -46,9 +48,10 @@ impl fmt::Display for MessageKey {
     }
 }
 
-/// The seqs of a channel that somebody has: all up to `end`, and some behind a gap.
+/// A set of seqs in one channel, stored as a contiguous prefix plus the seqs after the first gap.
 #[derive(Default)]
 pub struct SeqSet {
+    /// All seqs from 1 to this value are in the set.
     pub watermark: u64,
     above_watermark: BTreeSet<u64>,
 }
@@ -70,33 +73,37 @@ impl SeqSet {
 
 struct WrittenMessage {
     written_at: Instant,
-    /// How many its user had written to the channel when it was last sent. All later ones must be stored behind it (INV-42); those in
-    /// between may have overtaken a try that was refused.
+    /// Number of messages that the user had written to the channel when this message was last sent. Messages written
+    /// after that must get a higher seq (INV-42). Messages written in between may have overtaken a rejected attempt.
     count_at_last_send: usize,
+    /// The message ID and seq from the SENDACK. `None` until the message is acknowledged.
     ack: Option<(i64, u64)>,
 }
 
-/// A user in a channel.
+/// The state of one user in one channel.
 #[derive(Default)]
 pub struct MemberState {
     written: Vec<WrittenMessage>,
     unacked: BTreeSet<MessageKey>,
+    /// The seqs that the user has seen in a SENDACK, a RECV or a sync.
     pub known_seqs: SeqSet,
 }
 
-/// A group, or two persons.
+/// The state of a group or a person channel.
 #[derive(Default)]
 pub struct ChannelState {
     pub name: String,
     pub members: BTreeMap<usize, MemberState>,
-    /// Every seq and message id that anybody was told.
+    /// Every `(seq, message ID)` pair that was reported to a user or to the webhook.
     reported: BTreeSet<(u64, i64)>,
     webhook_seqs: SeqSet,
-    /// When its leader died, until a message that was written after that is acknowledged.
+    /// The time at which the channel's leader was killed. Reset to `None` when a message written after that time is
+    /// acknowledged.
     leader_died_at: Option<Instant>,
 }
 
 impl ChannelState {
+    /// Returns the channel as `user` addresses it. A person channel is named after the other user.
     pub fn for_viewer(&self, user: usize) -> Channel {
         if self.members.len() == 2 { Channel::person(&uid(user ^ 1)) } else { Channel::group(&self.name) }
     }
@@ -104,14 +111,15 @@ impl ChannelState {
 
 #[derive(Default)]
 pub struct ExpectedState {
-    /// The groups come first.
+    /// All channels: first the groups, then the person channels.
     pub channels: Vec<ChannelState>,
     pub report: ChaosReport,
-    /// The index of the node that was asked to stop.
+    /// The index of the node that received SIGTERM, while a `Shutdown` fault is active.
     pub stopping_node: Option<usize>,
-    /// What that node has not answered before it closed a connection. That is right for what it has not read.
+    /// Messages that were unacknowledged when the stopping node closed their connection. This is allowed only if the
+    /// node had not accepted them.
     unacked_at_shutdown: BTreeSet<MessageKey>,
-    /// Nothing new is written.
+    /// If `true`, users write no new messages.
     pub writes_stopped: bool,
 }
 
@@ -131,7 +139,7 @@ impl ExpectedState {
         self.channels[channel]
             .members
             .get_mut(&user)
-            .unwrap_or_else(|| panic!("user {user} is no member of room {channel}"))
+            .unwrap_or_else(|| panic!("user {user} is not a member of channel {channel}"))
     }
 
     fn members(&self) -> impl Iterator<Item = &MemberState> {
@@ -146,7 +154,7 @@ impl ExpectedState {
         self.members().flat_map(|member| &member.unacked).filter(|key| key.user == user).copied().collect()
     }
 
-    /// A new message, if one may be written.
+    /// Creates a message. Returns `None` if writes are stopped or the user has too many unacknowledged messages.
     pub fn new_message(&mut self, channel: usize, user: usize) -> Option<MessageKey> {
         let (writes_stopped, member) = (self.writes_stopped, self.member(channel, user));
         if writes_stopped || member.unacked.len() >= UNACKED_MAX {
@@ -158,7 +166,7 @@ impl ExpectedState {
         Some(key)
     }
 
-    /// Notes a try, and says where it goes.
+    /// Records a send attempt and returns the target channel.
     pub fn on_send(&mut self, key: MessageKey) -> Channel {
         self.report.sends += 1;
         let member = self.member(key.channel, key.user);
@@ -177,25 +185,25 @@ impl ExpectedState {
             let elapsed = died_at.elapsed();
             if elapsed > SLOW_FAILOVER_THRESHOLD {
                 println!(
-                    "{:11}{key} is the next ack after {elapsed:.1?}; it was written after {:.1?}",
+                    "{:11}{key} was the first ack, {elapsed:.1?} after the kill; it was written {:.1?} after the kill",
                     "",
                     written_at - died_at
                 );
             }
             self.report.failover_times.push(elapsed);
         }
-        // A message id names the node that has taken the SEND.
+        // Bits 12 to 21 of a message ID identify the node that accepted the SEND.
         if self.unacked_at_shutdown.remove(&key)
             && self.stopping_node.is_some_and(|node| (id >> 12) & 1023 == node as i64 + 1)
         {
-            self.report.add(Violation::AckMissedAtShutdown, format!("{key} was taken and stored, but not answered"));
+            self.report.add(Violation::AckMissedAtShutdown, format!("{key} was stored but not acknowledged"));
         }
     }
 
     pub fn on_refusal(&mut self, key: MessageKey, reason: ReasonCode) {
         *self.report.refusals.entry(reason.to_string()).or_default() += 1;
         if self.stopping_node.is_some() {
-            self.report.add(Violation::AckMissedAtShutdown, format!("{key} was refused: {reason}"));
+            self.report.add(Violation::AckMissedAtShutdown, format!("{key} was rejected: {reason}"));
         }
     }
 
@@ -210,26 +218,27 @@ impl ExpectedState {
         }
     }
 
-    /// By a RECV or a sync.
+    /// Records a message that `user` received in a RECV or a sync.
     pub fn on_delivery(&mut self, user: usize, message: &Message) {
         let key = MessageKey::parse(&message.client_msg_no);
         self.member(key.channel, user).known_seqs.insert(message.message_seq);
         self.channels[key.channel].reported.insert((message.message_seq, message.message_id));
         if message.payload != key.payload() || message.from != uid(key.user) {
-            self.report.add(Violation::Altered, format!("{} was given {message:?}", uid(user)));
+            self.report.add(Violation::Altered, format!("{} received an altered message: {message:?}", uid(user)));
         }
     }
 
     pub fn on_webhook_message(&mut self, message: &Value) {
-        let key = MessageKey::parse(message["client_msg_no"].as_str().expect("a number"));
-        let (channel, seq) = (&mut self.channels[key.channel], message["message_seq"].as_u64().expect("a seq"));
+        let key = MessageKey::parse(message["client_msg_no"].as_str().expect("client_msg_no is a string"));
+        let (channel, seq) =
+            (&mut self.channels[key.channel], message["message_seq"].as_u64().expect("message_seq is a number"));
         if channel.webhook_seqs.above_watermark.last() > Some(&seq)
             && channel.webhook_seqs.missing(seq).last() == Some(seq)
         {
-            self.report.add(Violation::Reordered, format!("the webhook got {key}, seq {seq}, behind a later one"));
+            self.report.add(Violation::Reordered, format!("the webhook received {key} (seq {seq}) after a higher seq"));
         }
         channel.webhook_seqs.insert(seq);
-        channel.reported.insert((seq, message["message_id"].as_i64().expect("an id")));
+        channel.reported.insert((seq, message["message_id"].as_i64().expect("message_id is a number")));
     }
 
     pub fn on_leader_died(&mut self, channels: impl Iterator<Item = usize>) {
@@ -240,22 +249,24 @@ impl ExpectedState {
         self.channels.iter().any(|channel| channel.leader_died_at.is_some())
     }
 
-    /// How many messages each seat has written.
+    /// Returns the number of messages that each member of each channel has written.
     pub fn written_counts(&self) -> Vec<usize> {
         self.members().map(|member| member.written.len()).collect()
     }
 
+    /// Returns `true` if all messages counted in an earlier result of `written_counts` are acknowledged.
     pub fn has_acked(&self, written_counts: &[usize]) -> bool {
         self.members()
             .zip(written_counts)
             .all(|(member, written_count)| member.unacked.first().is_none_or(|key| key.number >= *written_count))
     }
 
-    /// The highest seq that is known of each room.
+    /// Returns the highest reported seq of each channel.
     pub fn last_seqs(&self) -> Vec<u64> {
         self.channels.iter().map(|channel| channel.reported.last().map_or(0, |(seq, _)| *seq)).collect()
     }
 
+    /// Returns `true` if the webhook and all members have every message up to `last_seqs`.
     pub fn has_delivered(&self, last_seqs: &[u64]) -> bool {
         let is_delivered = |(channel, last_seq): (&ChannelState, &u64)| {
             channel.webhook_seqs.watermark >= *last_seq
@@ -264,7 +275,7 @@ impl ExpectedState {
         self.channels.iter().zip(last_seqs).all(is_delivered)
     }
 
-    /// Compares a room with its whole log.
+    /// Compares channel `index` with its complete stored `log`, and adds any violations to the report.
     pub fn check_channel(&mut self, index: usize, log: &[StoredMessage]) {
         let (channel, report, last_seq) = (&self.channels[index], &mut self.report, log.len() as u64);
         let mut sender_logs = Vec::new();
@@ -280,14 +291,15 @@ impl ExpectedState {
             report.extend(Violation::Unacked, member.unacked.iter().map(MessageKey::to_string));
             report.extend(
                 Violation::Reordered,
-                find_reordered(&member.written).map(|number| format!("{} is behind a later one", key_for(number))),
+                find_reordered(&member.written)
+                    .map(|number| format!("{} is stored after a later message", key_for(number))),
             );
             report.extend(
                 Violation::Undelivered,
                 member.known_seqs.missing(last_seq).map(|seq| format!("{} seq {seq} to {}", channel.name, uid(user))),
             );
         }
-        // Its rule of order is for users who never send again what was refused.
+        // The order check of `compare` is not used, because it assumes that rejected messages are never resent.
         let comparison = consistency::compare(log, &sender_logs.iter().collect::<Vec<_>>());
         report.acked += comparison.acked;
         report.extend(Violation::Lost, comparison.lost);
@@ -299,7 +311,7 @@ impl ExpectedState {
             channel
                 .reported
                 .difference(&stored)
-                .map(|seq_and_id| format!("{} has no seq and id {seq_and_id:?}", channel.name)),
+                .map(|seq_and_id| format!("{} has no stored message with seq and ID {seq_and_id:?}", channel.name)),
         );
         report.extend(
             Violation::MissingAtWebhook,
@@ -308,6 +320,7 @@ impl ExpectedState {
     }
 }
 
+/// Returns the indexes of the messages that have a higher seq than a message written after their last send attempt.
 fn find_reordered(written: &[WrittenMessage]) -> impl Iterator<Item = usize> {
     let mut min_seq_from = vec![u64::MAX; written.len() + 1];
     for (number, message) in written.iter().enumerate().rev() {
@@ -329,15 +342,16 @@ pub enum Violation {
     AckMissedAtShutdown,
 }
 
+/// The label of each violation in the report. docs/operations/cluster.md explains them.
 const LABELS: [(Violation, &str); 8] = [
     (Violation::Lost, "acknowledged and lost"),
     (Violation::Duplicated, "stored twice"),
     (Violation::Reordered, "out of order"),
     (Violation::Altered, "altered or invented"),
     (Violation::Unacked, "never acknowledged"),
-    (Violation::Undelivered, "deliveries owed and missing"),
+    (Violation::Undelivered, "deliveries missing"),
     (Violation::MissingAtWebhook, "webhook messages missing"),
-    (Violation::AckMissedAtShutdown, "acks missed at a stop"),
+    (Violation::AckMissedAtShutdown, "acks missed at shutdown"),
 ];
 
 #[derive(Default)]
@@ -347,6 +361,7 @@ pub struct ChaosReport {
     sends: usize,
     acked: usize,
     refusals: BTreeMap<String, usize>,
+    /// For each group whose leader was killed, the time from the kill to the first ack of a new message.
     failover_times: Vec<Duration>,
 }
 
@@ -369,7 +384,7 @@ impl fmt::Display for ChaosReport {
         let ChaosReport { acked, sends, logins, refusals, .. } = self;
         writeln!(
             f,
-            "{acked} messages acknowledged, by {sends} SENDs over {logins} connections; refusals: {refusals:?}"
+            "{acked} messages acknowledged with {sends} SENDs over {logins} connections; refusals: {refusals:?}"
         )?;
         for (violation, label) in LABELS {
             let descriptions = self.violations.get(&violation).map_or(&[][..], Vec::as_slice);
@@ -381,7 +396,7 @@ impl fmt::Display for ChaosReport {
         let (failover_count, Some(worst)) = (times.len(), times.last()) else { return Ok(()) };
         write!(
             f,
-            "next ack after a leader's death  median {} ms, worst {worst} ms, of {failover_count}",
+            "first ack after a leader kill    median {} ms, worst {worst} ms, {failover_count} samples",
             times[failover_count / 2]
         )
     }
@@ -389,7 +404,7 @@ impl fmt::Display for ChaosReport {
 
 #[test]
 fn each_kind_of_violation_is_detected() {
-    // User 0 writes two messages to user 1 at node 1, which stores them under these seqs.
+    // User 0 writes two messages to user 1 through node 1, which stores them with the given `seqs`.
     let first_violation = |seqs: [u64; 2], corrupt: fn(&mut ExpectedState, &mut Vec<StoredMessage>)| {
         let (mut expected, mut log) = (ExpectedState::new(), Vec::new());
         for seq in seqs {

@@ -1,4 +1,5 @@
-//! What is done to the nodes. A seed decides kinds, order and lengths; what the processes make of it differs from run to run.
+//! Generates and injects faults. The seed determines their kinds, order and durations, but the timing of the server
+//! processes still differs between runs.
 
 use super::NODES;
 use super::expected_state::GROUPS;
@@ -11,12 +12,14 @@ use std::thread::sleep;
 use std::time::Duration;
 use wukong_tests::support::{Server, wait_for};
 
-/// Milliseconds before a fault and of a fault, in the first round and in later ones. These outlast the end of a silent link, the closing
-/// of clients at a node that is cut off, the deadline of a SEND, and the time after which a node gets its slots back.
+/// Ranges for the delay before a fault and for its duration in the first round, in milliseconds.
 const FIRST_ROUND_MS: [Range<u64>; 2] = [100..400, 1_000..2_500];
+/// Like `FIRST_ROUND_MS`, for later rounds. These times can exceed the link timeout, the time until a partitioned node
+/// disconnects its clients, the SEND deadline, and the time until a node gets its slots back.
 const LATER_ROUNDS_MS: [Range<u64>; 2] = [0..8_000, 100..12_000];
+/// Range for the latency that a `Delay` fault adds, in milliseconds.
 const LATENCY_MS: Range<u64> = 20..400;
-/// The exit code of a node whose disk has failed.
+/// Exit code of a node after a disk failure.
 const EXIT_CODE_HALTED: i32 = 70;
 
 #[derive(Clone, Copy, Debug)]
@@ -32,22 +35,24 @@ enum FaultKind {
     FailedWrite,
 }
 
-/// Rounds, in each of which every kind of fault comes once.
+/// Generates faults in rounds. Each round contains every selected kind of fault once, in random order.
 pub struct FaultPlan {
     rng_state: u64,
+    /// Number of completed rounds.
     rounds: u32,
     kinds: Vec<FaultKind>,
+    /// The kinds that the current round has not used yet.
     remaining: Vec<FaultKind>,
 }
 
 impl FaultPlan {
-    /// `only` names the kinds, as a run prints them and with commas between; all if it is empty.
+    /// Creates a plan. `kind_names` is a comma-separated list of `FaultKind` names, or empty for all kinds.
     pub fn new(seed: u64, kind_names: &str) -> FaultPlan {
         use FaultKind::*;
         let all = [Kill, KillAll, Shutdown, Freeze, Partition, Delay, OneWayPartition, FullDisk, FailedWrite];
         let parse_kind = |name: &str| {
             let kind = all.into_iter().find(|kind| format!("{kind:?}") == name);
-            kind.unwrap_or_else(|| panic!("CHAOS_FAULTS={kind_names}: give some of {all:?}"))
+            kind.unwrap_or_else(|| panic!("CHAOS_FAULTS={kind_names}: expected a comma-separated list of {all:?}"))
         };
         let kinds = if kind_names.is_empty() { all.into() } else { kind_names.split(',').map(parse_kind).collect() };
         FaultPlan { rng_state: seed, rounds: 0, kinds, remaining: Vec::new() }
@@ -90,20 +95,20 @@ impl FaultPlan {
 
 pub struct Fault {
     kind: FaultKind,
-    /// From the recovery before it.
+    /// Time between the recovery from the previous fault and the start of this one.
     pub start_delay: Duration,
     duration: Duration,
-    /// It hits the leader of this group, so never a node that has nothing to lose.
+    /// The fault targets the leader of this group, so the victim always has work in progress.
     group: usize,
-    /// How many of that node's links it hits.
+    /// Number of the victim's links that a network fault affects.
     peer_count: usize,
     latency: Duration,
-    /// Which way a link works, or whether a cut is silent.
+    /// Selects the direction of a `OneWayPartition`, or whether a `Partition` stalls or closes connections.
     random_flag: bool,
 }
 
 impl Fault {
-    /// Returns when the fault is over, except that who has ended is not started again.
+    /// Injects the fault and returns when it is over. Nodes that have exited are not restarted.
     pub fn inject(&self, world: &mut World) {
         let leaders = world.group_leaders();
         let victim = leaders[self.group];
@@ -116,13 +121,14 @@ impl Fault {
                 world.shared.write_trigger.send_replace(());
                 let killed_at = std::time::Instant::now();
                 node.kill9();
-                // A process that waits for its disk cannot end, and its links stay open: the others take it for a silent one.
+                // A process that is blocked on disk I/O cannot exit and keeps its links open, so the other nodes see it
+                // as unresponsive instead of dead.
                 if killed_at.elapsed() > Duration::from_millis(200) {
-                    println!("{:11}the process ended only after {:.1?}", "", killed_at.elapsed());
+                    println!("{:11}the process took {:.1?} to exit", "", killed_at.elapsed());
                 }
                 sleep(self.duration);
-                // Two nodes have to do without the third.
-                wait_for("acks after a death", RECOVERY_TIMEOUT, || {
+                // The two remaining nodes must fail over before the victim restarts.
+                wait_for("acks after the leader was killed", RECOVERY_TIMEOUT, || {
                     (!world.shared.expected().is_failover_pending()).then_some(())
                 });
             }
@@ -135,8 +141,8 @@ impl Fault {
                 world.shared.expected().stopping_node = Some(victim);
                 assert_eq!(node.sigterm().code(), Some(0));
                 sleep(self.duration);
-                // While it is away, a message id of this node can only be from before its end.
-                assert!(world.wait_until_caught_up(), "two nodes do not serve without the third");
+                // While the victim is down, any message ID from that node must have been assigned before it exited.
+                assert!(world.wait_until_caught_up(), "the two remaining nodes did not catch up");
                 world.shared.expected().stopping_node = None;
             }
             FaultKind::Freeze => {
@@ -156,9 +162,10 @@ impl Fault {
             FaultKind::OneWayPartition => self.disrupt_links(world, victim, [LinkMode::Open, LinkMode::Stalled]),
             FaultKind::FullDisk => self.fill_disk(node),
             FaultKind::FailedWrite => {
-                // No file can grow any more, as when somebody else has used up the disk.
-                let pid = i32::try_from(node.pid()).ok().and_then(Pid::from_raw).expect("a process");
-                prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(0), maximum: Some(0) }).expect("our child");
+                // A file size limit of 0 makes writes fail, as if another process had filled the disk.
+                let pid = i32::try_from(node.pid()).ok().and_then(Pid::from_raw).expect("valid PID");
+                prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(0), maximum: Some(0) })
+                    .expect("set the file size limit");
                 world.shared.write_trigger.send_replace(());
                 assert_eq!(node.wait_exit().code(), Some(EXIT_CODE_HALTED));
                 sleep(self.duration);
@@ -166,9 +173,10 @@ impl Fault {
         }
     }
 
+    /// Applies `modes` (outbound, inbound) to the victim's links for the duration of the fault.
     fn disrupt_links(&self, world: &World, victim: usize, modes: [LinkMode; 2]) {
-        assert!(world.relay.relays_all_links(), "the nodes are linked past the relay");
-        println!("{:11}out and in {modes:?}, at {} of its links", "", self.peer_count);
+        assert!(world.relay.relays_all_links(), "a link bypasses the relay");
+        println!("{:11}outbound and inbound {modes:?} on {} of its links", "", self.peer_count);
         let set_modes = |[outbound, inbound]: [LinkMode; 2]| {
             for peer in (1..=self.peer_count).map(|offset| (victim + offset) % NODES) {
                 world.relay.set(victim, peer, outbound);
@@ -183,14 +191,14 @@ impl Fault {
     fn fill_disk(&self, node: &Server) {
         let wait_for_space_low = |low: u8| {
             let line = format!("\nwukongim_storage_space_low {low}\n");
-            wait_for("the node to look at its disk", RECOVERY_TIMEOUT, || {
+            wait_for("the node to check its free space", RECOVERY_TIMEOUT, || {
                 node.api().get("/metrics").body.contains(&line).then_some(())
             });
         };
-        fs::write(World::free_space_file(node), "1000").expect("written");
+        fs::write(World::free_space_file(node), "1000").expect("write the free space file");
         wait_for_space_low(1);
         sleep(self.duration);
-        fs::remove_file(World::free_space_file(node)).expect("removed");
+        fs::remove_file(World::free_space_file(node)).expect("remove the free space file");
         wait_for_space_low(0);
     }
 }

@@ -1,6 +1,8 @@
-//! Three real processes under load, and one fault after the other. docs/operations/cluster.md ("Break it") says what is counted.
+//! Chaos test: runs three server processes under load and injects one fault at a time. docs/operations/cluster.md
+//! describes the violations that are counted.
 //!
-//! By itself it plays each kind of fault once. `make chaos` sets `CHAOS_SECONDS`, `CHAOS_SEED`, `CHAOS_RATE` and `CHAOS_FAULTS`.
+//! By default, each kind of fault is injected once. `make chaos` sets `CHAOS_SECONDS`, `CHAOS_SEED`, `CHAOS_RATE` and
+//! `CHAOS_FAULTS`.
 
 mod expected_state;
 mod faults;
@@ -16,8 +18,9 @@ use world::World;
 const NODES: usize = 3;
 
 fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text}: give a whole number")))
+    std::env::var(name).map_or(default, |text| {
+        text.parse().unwrap_or_else(|_| panic!("{name}={text}: expected a non-negative integer"))
+    })
 }
 
 #[test]
@@ -25,8 +28,8 @@ fn env_number(name: &str, default: u64) -> u64 {
 fn acked_messages_survive_node_network_and_disk_faults() {
     let (seed, rate) = (env_number("CHAOS_SEED", 1), env_number("CHAOS_RATE", 60));
     let duration = Duration::from_secs(env_number("CHAOS_SECONDS", 0));
-    assert!((1..=100_000).contains(&rate), "CHAOS_RATE={rate}: give 1 to 100000 messages a second");
-    println!("chaos: seed {seed}, {rate} messages a second");
+    assert!((1..=100_000).contains(&rate), "CHAOS_RATE={rate}: expected 1 to 100000 messages per second");
+    println!("chaos: seed {seed}, {rate} messages per second");
     let mut plan = FaultPlan::new(seed, &std::env::var("CHAOS_FAULTS").unwrap_or_default());
     let mut world = World::start(rate);
     let started = Instant::now();
@@ -40,5 +43,5 @@ fn acked_messages_survive_node_network_and_disk_faults() {
     }
     let report = world.finish();
     println!("{report}");
-    assert!(recovered && report.is_clean(), "seed {seed}: the cluster broke a promise, or did not recover");
+    assert!(recovered && report.is_clean(), "seed {seed}: violations were found, or the cluster did not recover");
 }

@@ -1,4 +1,4 @@
-//! The network between the nodes: each dials each other at a port of ours.
+//! A TCP relay that injects network faults. Each node connects to every other node through a relay port.
 
 use super::NODES;
 use std::io;
@@ -11,30 +11,34 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Under way in one direction of a stream. Beyond them the sender has to wait.
+/// Maximum number of buffered chunks in one direction of a connection. A full buffer blocks the sender.
 const CHUNKS_MAX: usize = 256;
 
-/// What becomes of the bytes from one node to another.
+/// How the relay treats the bytes that one node sends to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkMode {
+    /// Bytes are forwarded immediately.
     #[default]
     Open,
+    /// Bytes are forwarded after this delay.
     Delayed(Duration),
-    /// Nothing arrives, not even the end of a stream, until the flow is another: TCP over a network that drops all.
+    /// Nothing is forwarded until the mode changes, not even the end of the stream. This simulates TCP over a network
+    /// that drops all packets.
     Stalled,
-    /// Streams end at once, also new ones.
+    /// Existing and new connections are closed immediately.
     Broken,
 }
 
-/// See the module. Nodes are named by their index.
+/// The mode of each direction of each link, indexed by the sending node and then the receiving node.
 #[derive(Default)]
 pub struct Relay([[watch::Sender<LinkMode>; NODES]; NODES]);
 
 impl Relay {
-    /// The address at which `from` reaches `to`, which listens at `addr`.
+    /// Starts relaying connections from node `from` to node `to`, which listens on `addr`. Returns the address that
+    /// `from` must dial.
     pub fn listen(&self, runtime: &Handle, from: usize, to: usize, addr: String) -> String {
-        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
-        let relay_addr = listener.local_addr().expect("an address").to_string();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("bind a relay port");
+        let relay_addr = listener.local_addr().expect("get the local address").to_string();
         let modes = [self.0[from][to].clone(), self.0[to][from].clone()];
         runtime.spawn(async move {
             loop {
@@ -49,7 +53,8 @@ impl Relay {
         self.0[from][to].send_replace(mode);
     }
 
-    /// Whether there are streams from each node to each other: links that go past the relay would suffer no fault.
+    /// Returns `true` if every pair of nodes has a connection through the relay. Faults do not affect a link that
+    /// bypasses the relay.
     pub fn relays_all_links(&self) -> bool {
         (0..NODES).all(|from| (0..NODES).all(|to| from == to || self.0[from][to].receiver_count() > 0))
     }
@@ -78,7 +83,7 @@ async fn relay_bytes(mut reader: ReadHalf<'_>, mut writer: WriteHalf<'_>, mut mo
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
-            // An empty chunk is the end of the stream.
+            // An empty chunk marks the end of the stream.
             let count = reader.read(&mut buffer).await.unwrap_or(0);
             if chunk_tx.send((Instant::now(), buffer[..count].to_vec())).await.is_err() || count == 0 {
                 return;

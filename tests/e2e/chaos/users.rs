@@ -1,4 +1,5 @@
-//! Users as a good app serves them: it connects elsewhere, sends again under the same number, and syncs once after each login.
+//! Simulated users that behave like a correct app: they reconnect to another node, resend with the same
+//! `client_msg_no`, and sync once after each login.
 
 use super::NODES;
 use super::expected_state::{ExpectedState, MessageKey, USERS, Violation, uid};
@@ -10,18 +11,20 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, tim
 use wukong_client::{Api, Connection, Event, HistoryRange, Login, ReasonCode, Recv, RecvError, SendAck};
 use wukong_tests::support::Cluster;
 
-/// A node that answers no login or ping for so long is left.
+/// A user switches to another node if a login or a ping gets no response within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between pings, and before a refused message or a failed sync is tried again.
+/// Interval between pings, and between retries of a rejected message or a failed sync.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 const PAGE_SIZE: u32 = 500;
 
-/// What the users share with each other and with whoever plays the faults.
+/// State that is shared by the user tasks and the thread that injects faults.
 pub struct SharedState {
     expected: Mutex<ExpectedState>,
-    /// Makes everybody write to each of their channels now, so that what is measured does not depend on the rate.
+    /// Makes all users write to each of their channels immediately, so that measurements do not depend on the message
+    /// rate.
     pub write_trigger: watch::Sender<()>,
+    /// The TCP address and an HTTP API client for each node.
     nodes: Vec<(String, Api)>,
 }
 
@@ -32,14 +35,14 @@ impl SharedState {
     }
 
     pub fn expected(&self) -> MutexGuard<'_, ExpectedState> {
-        self.expected.lock().expect("nobody has panicked")
+        self.expected.lock().expect("mutex is not poisoned")
     }
 }
 
-/// One user, who writes a message after each `pause`.
+/// Runs one user, who writes a message every `write_interval`.
 pub async fn run_user(shared: Arc<SharedState>, user: usize, write_interval: Duration) {
     let (login, channels) = (Login::new(&uid(user)), shared.expected().user_channels(user));
-    // In two directions, or all would gather at one node.
+    // Even and odd users cycle through the nodes in opposite directions. Otherwise, all users would end up on one node.
     for node in (user..).step_by(1 + user % 2).map(|n| n % NODES) {
         if let Ok(Ok(connection)) = timeout(RESPONSE_TIMEOUT, Connection::open(&shared.nodes[node].0, &login)).await {
             shared.expected().report.logins += 1;
@@ -60,7 +63,7 @@ pub async fn run_user(shared: Arc<SharedState>, user: usize, write_interval: Dur
     }
 }
 
-/// Fetches what is there now. All that comes later is owed to the connection.
+/// Fetches the channel's existing messages. The server must push all later messages to the connection.
 async fn sync_channel(shared: Arc<SharedState>, node: usize, user: usize, channel: usize) {
     let target = shared.expected().channels[channel].for_viewer(user);
     loop {
@@ -76,20 +79,21 @@ async fn sync_channel(shared: Arc<SharedState>, node: usize, user: usize, channe
     }
 }
 
-/// A user at one node, for the life of a connection.
+/// The state of a user for the lifetime of one connection.
 struct UserSession<'a> {
     shared: &'a SharedState,
     user: usize,
     connection: Connection,
-    /// By client seq.
+    /// The messages that are waiting for a SENDACK, by client seq.
     unacked: BTreeMap<u32, MessageKey>,
+    /// Rejected messages, which are resent on the next retry tick.
     refused: BTreeSet<MessageKey>,
-    /// The seqs of RECVs by room, from the first RECV on.
+    /// The seqs of the RECVs on this connection, by channel.
     received: BTreeMap<usize, BTreeSet<u64>>,
 }
 
 impl UserSession<'_> {
-    /// Ends well when the user gives the node up.
+    /// Runs the session until the connection fails. Returns `Ok` if the node stops responding.
     async fn run(&mut self, channels: &[usize], write_interval: Duration) -> Result<(), RecvError> {
         let unacked = self.shared.expected().unacked_messages(self.user);
         unacked.into_iter().for_each(|key| self.send(key));
@@ -118,7 +122,7 @@ impl UserSession<'_> {
                     self.connection.ping();
                     std::mem::take(&mut self.refused).into_iter().for_each(|key| self.send(key));
                 }
-                _ = write_timer.tick() => self.write(*round_robin.next().expect("a room")),
+                _ = write_timer.tick() => self.write(*round_robin.next().expect("the user has a channel")),
             }
         }
     }
@@ -133,14 +137,14 @@ impl UserSession<'_> {
     fn send(&mut self, key: MessageKey) {
         let target = self.shared.expected().on_send(key);
         let client_seq =
-            self.connection.send(&target.id, target.kind, &key.to_string(), &key.payload()).expect("it fits");
+            self.connection.send(&target.id, target.kind, &key.to_string(), &key.payload()).expect("encode SEND");
         self.unacked.insert(client_seq, key);
     }
 
     fn on_ack(&mut self, ack: &SendAck) {
         let mut expected = self.shared.expected();
         match self.unacked.remove(&ack.client_seq) {
-            None => expected.report.add(Violation::Altered, format!("an answer to nothing: {ack:?}")),
+            None => expected.report.add(Violation::Altered, format!("SENDACK for an unknown client seq: {ack:?}")),
             Some(key) if ack.reason == ReasonCode::SUCCESS => expected.on_ack(key, ack.message_id, ack.message_seq),
             Some(key) => {
                 expected.on_refusal(key, ack.reason);
@@ -150,16 +154,17 @@ impl UserSession<'_> {
     }
 
     fn on_recv(&mut self, recv: &Recv) {
-        self.connection.recv_ack(recv).expect("it fits");
+        self.connection.recv_ack(recv).expect("encode RECVACK");
         let mut expected = self.shared.expected();
         expected.on_delivery(self.user, &recv.into());
         let (key, seq) = (MessageKey::parse(recv.client_msg_no.as_str()), recv.message_seq);
         let seqs = self.received.entry(key.channel).or_default();
-        // A push that is made again may bring what is older than the connection.
+        // A redelivery may contain messages that are older than the connection, so seqs below the lowest received one
+        // are ignored.
         if seqs.first() < Some(&seq) && seqs.insert(seq) && seqs.last() > Some(&seq) {
             expected
                 .report
-                .add(Violation::Reordered, format!("{} received {key}, seq {seq}, behind a later one", uid(self.user)));
+                .add(Violation::Reordered, format!("{} received {key} (seq {seq}) after a higher seq", uid(self.user)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The nodes, and all that is around them.
+//! Sets up and drives the parts of a chaos run: the cluster, the relay, the users and the webhook receiver.
 
 use super::NODES;
 use super::expected_state::{ChaosReport, GROUPS, USERS, uid};
@@ -14,14 +14,14 @@ use wukong_tests::support::hooks::receiver::{self, OK, Receiver};
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Cluster, Options, Server};
 
-/// What has not come after this counts as missing. It is far beyond what a busy machine takes, and below the minute after which a RECV is
-/// repeated anyway.
+/// An ack or delivery that takes longer than this counts as missing. The value is far above the delays on a busy host,
+/// and below the one minute after which the server resends a RECV anyway.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A thread for tasks, which end when the sender is dropped.
+/// Starts a Tokio runtime on a new thread. The runtime stops when the returned sender is dropped.
 fn spawn_runtime() -> (Handle, oneshot::Sender<()>) {
-    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = Builder::new_current_thread().enable_all().build().expect("build a runtime");
     let (handle, (shutdown_tx, shutdown_rx)) = (runtime.handle().clone(), oneshot::channel());
     std::thread::spawn(move || runtime.block_on(shutdown_rx));
     (handle, shutdown_tx)
@@ -37,11 +37,11 @@ pub struct World {
 }
 
 impl World {
-    /// A cluster whose users write `rate` messages a second in all.
+    /// Starts a cluster, and users who together write `rate` messages per second.
     pub fn start(rate: u64) -> World {
         let (port, webhook) = (Port::claim(), receiver::shared_state(|_| OK));
         let receiver = Receiver::start(port.number(), webhook.clone(), None);
-        // A write beyond the limit of a file's size is to fail, and not to end the process by a signal.
+        // Ignore SIGXFSZ, so that a write beyond the file size limit fails instead of killing the process.
         let wrapper = ["sh", "-c", r#"trap "" XFSZ; exec "$@""#, "sh"].map(Into::into).into();
         let options = Options { wrapper, ..Options::default() }
             .arg("--shards=2")
@@ -81,11 +81,13 @@ impl World {
         }
     }
 
+    /// Returns the path of the file that overrides the free disk space that `node` sees.
     pub fn free_space_file(node: &Server) -> PathBuf {
         node.dir().join("free")
     }
 
-    /// The index of the node that leads each group. A group lies in the slot of a user of the same name.
+    /// Returns the index of each group's leader node. `/route` can find it because a group is in the same slot as a
+    /// user with the same name.
     pub fn group_leaders(&self) -> Vec<usize> {
         let names: Vec<String> =
             self.shared.expected().channels[..GROUPS].iter().map(|channel| channel.name.clone()).collect();
@@ -96,13 +98,15 @@ impl World {
                 .nodes
                 .iter()
                 .position(|node| route["tcp_addr"] == node.tcp())
-                .unwrap_or_else(|| panic!("no node: {route}"))
+                .unwrap_or_else(|| panic!("the route matches no node: {route}"))
         };
         names.iter().map(find_leader).collect()
     }
 
-    /// Starts who was ended, and waits until each user has been served in each of its channels. The next fault would close connections,
-    /// and the sync after that would hide what they were never given.
+    /// Restarts the nodes that have exited, and waits until every user has been served in each of its channels. Returns
+    /// `false` on timeout.
+    ///
+    /// Without this wait, the next fault would close connections, and the following sync would hide missed pushes.
     pub fn recover(&mut self) -> bool {
         self.cluster.launch();
         let before = self.shared.expected().written_counts();
@@ -112,7 +116,8 @@ impl World {
         }) && self.wait_until_caught_up()
     }
 
-    /// Waits until what was written so far is acknowledged, delivered and told to the webhook.
+    /// Waits until all messages written so far are acknowledged, delivered and received by the webhook. Returns `false`
+    /// on timeout.
     pub fn wait_until_caught_up(&self) -> bool {
         let written_counts = self.shared.expected().written_counts();
         let acked = self.wait_until(|| self.shared.expected().has_acked(&written_counts));
@@ -120,6 +125,7 @@ impl World {
         acked && self.wait_until(|| self.shared.expected().has_delivered(&last_seqs))
     }
 
+    /// Records webhook calls until `condition` holds. Returns `false` on timeout.
     fn wait_until(&self, condition: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < deadline {
@@ -136,21 +142,21 @@ impl World {
         false
     }
 
-    /// Ends the load, reads every channel back, and compares.
+    /// Stops the load, reads back every channel, and compares it with the expected state.
     pub fn finish(&mut self) -> ChaosReport {
         self.shared.expected().writes_stopped = true;
         self.wait_until_caught_up();
         let mut expected = self.shared.expected();
         for index in 0..expected.channels.len() {
             let channel = &expected.channels[index];
-            let reader = *channel.members.keys().next().expect("a member");
+            let reader = *channel.members.keys().next().expect("the channel has a member");
             let target = channel.for_viewer(reader);
             expected.check_channel(
                 index,
                 &self.cluster.nodes[index % NODES].api().channel_messages(&uid(reader), &target.id, target.kind, 1),
             );
         }
-        assert!(self.cluster.nodes.iter_mut().all(Server::is_running), "a node ended by itself");
+        assert!(self.cluster.nodes.iter_mut().all(Server::is_running), "a node exited unexpectedly");
         std::mem::take(&mut expected.report)
     }
 }

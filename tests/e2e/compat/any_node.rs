@@ -1,11 +1,11 @@
-//! It does not matter which node a back end calls (http-api 20).
+//! Tests that a backend gets the same responses from every node of a cluster (http-api 20).
 
 use super::world::{base64, merge_fields};
 use serde_json::{Value, json};
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Options, Server, wait_for};
 
-/// Each route takes from one body what it knows.
+/// Posts a default body, overridden by `extra`. One body works for all routes because they ignore unknown fields.
 fn post(node: &Server, path: &str, extra: Value) -> Value {
     let mut body = json!({"channel_id": "g", "channel_type": 2, "uid": "bob", "login_uid": "bob", "msg_count": 9});
     merge_fields(&mut body, extra);
@@ -35,7 +35,7 @@ fn all_nodes_respond_identically_even_after_one_is_killed() {
         post(node, "/message/send", json!({"from_uid": "ann", "payload": base64(b"hi"), "header": {"red_dot": 1}}));
     }
     let unread = |node: &Server| read_all_routes(node)["conversations"][0]["unread"].clone();
-    wait_for("the conversation", Duration::from_secs(30), || (unread(&cluster.nodes[0]) == 3).then_some(()));
+    wait_for("3 unread messages", Duration::from_secs(30), || (unread(&cluster.nodes[0]) == 3).then_some(()));
     post(&cluster.nodes[1], "/conversations/setUnread", json!({"unread": 1}));
     let expected = read_all_routes(&cluster.nodes[2]);
     assert_eq!((&expected["conversations"][0]["unread"], &expected["last"]["message_seq"]), (&json!(1), &json!(3)));

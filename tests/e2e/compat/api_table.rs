@@ -1,22 +1,31 @@
-//! The lines of the contract, what we do about each, and where that is shown.
+//! The items of the HTTP API spec (docs/spec/http-api.md), each with its compatibility status and its tests.
+//!
+//! The module `document` renders these tables into docs/reference/compatibility.md, so their text is Markdown.
 
 use CompatStatus::{Better, Missing, Same};
 
-/// How this server compares with the reference.
+/// How this server compares with upstream WuKongIM.
 #[derive(Clone, Copy)]
 pub enum CompatStatus {
+    /// Behaves like upstream.
     Same,
-    /// On purpose otherwise; numbers of the defects that are not repeated.
+    /// Differs on purpose. Holds the numbers of the [`API_DEFECTS`] that the difference fixes, or is empty.
     Better(&'static str),
+    /// Not supported. Holds the reason.
     Missing(&'static str),
 }
 
-/// One line.
+/// One row of a compatibility table.
 pub struct CompatEntry {
+    /// The section number or item number in the spec.
     pub id: &'static str,
+    /// The route, requirement or defect.
     pub title: &'static str,
     pub status: CompatStatus,
-    /// Separated by blanks: `module::test` of this suite, or `path::test`, or a path, or `mutant:Name`.
+    /// Space-separated citations of the tests that cover the row. Empty if and only if the status is `Missing`.
+    ///
+    /// A citation is `module::test` for a test in this directory, `path::test` for any other test, a file path, or
+    /// `mutant:Name`.
     pub evidence: &'static str,
 }
 
@@ -24,140 +33,170 @@ const fn entry(id: &'static str, title: &'static str, status: CompatStatus, evid
     CompatEntry { id, title, status, evidence }
 }
 
-/// P0 routes of section 3, by the section that describes them.
+/// The P0 routes (http-api 3), which backends and load balancers call. `id` is the section that specifies the route.
 pub const P0_ROUTES: &[CompatEntry] = &[
     entry(
         "4.1",
-        "POST /message/send",
+        "`POST /message/send`",
         Better("2"),
-        "messages::send_returns_outcome_and_deduplicates messages::send_rejects_invalid_requests messages::send_delivers_to_users_and_groups messages::send_timeout_returns_error_and_retry_is_stored_once",
+        "messages::send_returns_outcome_and_deduplicates \
+         messages::send_rejects_invalid_requests \
+         messages::send_delivers_to_users_and_groups \
+         messages::send_timeout_returns_error_and_retry_is_stored_once",
     ),
     entry(
         "4.1",
-        "POST /message/send to subscribers",
+        "`POST /message/send` with `subscribers`: a command to a list of users",
         Better("11"),
         "messages::command_to_subscriber_list_is_delivered_and_survives_crash",
     ),
-    entry("4.1", "POST /message/send with is_stream", Better("20"), "events::stream_session_is_found_from_any_shard"),
     entry(
         "4.1",
-        "POST /message/send with subscribers beside channel_id: for some of a group",
+        "`POST /message/send` with `is_stream`",
+        Better("20"),
+        "events::stream_session_is_found_from_any_shard",
+    ),
+    entry(
+        "4.1",
+        "`POST /message/send` with `subscribers` and `channel_id`: a group message that only the listed users see",
         Better(""),
-        "permissions::message_with_audience_reaches_only_audience permissions::hidden_message_is_excluded_from_pages_and_unread_count \
-         permissions::events_respect_audience_without_is_stream permissions::events_go_to_first_message_with_same_client_msg_no \
+        "permissions::message_with_audience_reaches_only_audience \
+         permissions::hidden_message_is_excluded_from_pages_and_unread_count \
+         permissions::events_respect_audience_without_is_stream \
+         permissions::events_go_to_first_message_with_same_client_msg_no \
          permissions::reads_and_cursor_updates_do_not_require_membership",
     ),
     entry(
         "4.1",
-        "POST /message/send with check: by the rights of the sender",
+        "`POST /message/send` with `check`: enforces the sender's permissions",
         Better(""),
         "permissions::check_option_enforces_sender_permissions",
     ),
-    entry("4.2", "POST /message/sendbatch", Same, "messages::sendbatch_sends_one_message_per_recipient"),
+    entry("4.2", "`POST /message/sendbatch`", Same, "messages::sendbatch_sends_one_message_per_recipient"),
     entry(
         "4.3",
-        "POST /message/sync",
+        "`POST /message/sync`",
         Better("22"),
-        "messages::commands_are_synced_until_acked messages::command_sync_with_limit_skips_no_command messages::command_sync_can_be_disabled",
+        "messages::commands_are_synced_until_acked \
+         messages::command_sync_with_limit_skips_no_command \
+         messages::command_sync_can_be_disabled",
     ),
-    entry("4.4", "POST /message/syncack", Same, "messages::commands_are_synced_until_acked"),
-    entry("4.5", "POST /messages", Same, "messages::messages_are_looked_up_by_seq_id_and_client_msg_no"),
-    entry("4.6", "POST /message", Better("3"), "messages::single_message_lookup_is_scoped_to_channel"),
-    entry("4.7", "GET /message/byclientmsgno", Same, "messages::message_is_found_by_client_msg_no"),
+    entry("4.4", "`POST /message/syncack`", Same, "messages::commands_are_synced_until_acked"),
+    entry("4.5", "`POST /messages`", Same, "messages::messages_are_looked_up_by_seq_id_and_client_msg_no"),
+    entry("4.6", "`POST /message`", Better("3"), "messages::single_message_lookup_is_scoped_to_channel"),
+    entry("4.7", "`GET /message/byclientmsgno`", Same, "messages::message_is_found_by_client_msg_no"),
     entry(
         "4.8",
-        "POST /channel/messagesync",
+        "`POST /channel/messagesync`",
         Better("5, 24"),
-        "messages::messagesync_supports_all_five_range_modes messages::messagesync_limit_defaults_to_100 messages::messagesync_clamps_start_to_last_seq",
+        "messages::messagesync_supports_all_five_range_modes \
+         messages::messagesync_limit_defaults_to_100 \
+         messages::messagesync_clamps_start_to_last_seq",
     ),
     entry(
         "4.9",
-        "GET /channel/max_message_seq",
+        "`GET /channel/max_message_seq`",
         Better("4"),
-        "messages::last_message_and_max_seq_return_newest_message messages::unused_channel_reads_as_empty_and_is_not_created",
+        "messages::last_message_and_max_seq_return_newest_message \
+         messages::unused_channel_reads_as_empty_and_is_not_created",
     ),
     entry(
         "4.10",
-        "GET /channel/last_message",
+        "`GET /channel/last_message`",
         Better("4"),
-        "messages::last_message_and_max_seq_return_newest_message messages::unused_channel_reads_as_empty_and_is_not_created",
+        "messages::last_message_and_max_seq_return_newest_message \
+         messages::unused_channel_reads_as_empty_and_is_not_created",
     ),
     entry(
         "5.2",
-        "POST /message/event",
+        "`POST /message/event`",
         Better("20"),
-        "events::events_are_pushed_live_and_stored_when_stream_closes events::invalid_event_requests_are_rejected events::snapshots_survive_crash_and_lost_deltas_are_reported",
+        "events::events_are_pushed_live_and_stored_when_stream_closes \
+         events::invalid_event_requests_are_rejected \
+         events::snapshots_survive_crash_and_lost_deltas_are_reported",
     ),
-    entry("5.3", "POST /message/eventsync", Same, "events::eventsync_returns_lanes_with_filters_and_pagination"),
+    entry("5.3", "`POST /message/eventsync`", Same, "events::eventsync_returns_lanes_with_filters_and_pagination"),
     entry(
         "6.1",
-        "POST /channel",
+        "`POST /channel`",
         Same,
         "channels::channel_is_created_with_members channels::channel_update_resets_omitted_flags",
     ),
-    entry("6.2", "POST /channel/info", Same, "channels::channel_update_resets_omitted_flags"),
+    entry("6.2", "`POST /channel/info`", Same, "channels::channel_update_resets_omitted_flags"),
     entry(
         "6.2",
-        "POST /channel/info with whitelist_only: a person whom strangers cannot reach",
+        "`POST /channel/info` with `whitelist_only`: a user accepts messages only from their allow list",
         Better(""),
         "permissions::whitelist_only_user_rejects_non_contacts",
     ),
-    entry("6.3", "POST /channel/delete", Same, "channels::deleted_channel_rejects_sends_until_recreated"),
+    entry("6.3", "`POST /channel/delete`", Same, "channels::deleted_channel_rejects_sends_until_recreated"),
     entry(
         "6.4",
-        "POST /channel/subscriber_add",
+        "`POST /channel/subscriber_add`",
         Better("10, 27"),
-        "channels::subscriber_add_adds_or_replaces_members channels::remove_all_and_reset_remove_members_and_conversations channels::new_member_has_no_unread_and_readded_member_keeps_unread",
+        "channels::subscriber_add_adds_or_replaces_members \
+         channels::remove_all_and_reset_remove_members_and_conversations \
+         channels::new_member_has_no_unread_and_readded_member_keeps_unread",
     ),
     entry(
         "6.5",
-        "POST /channel/subscriber_remove",
+        "`POST /channel/subscriber_remove`",
         Same,
         "channels::removed_member_cannot_send_or_receive channels::readded_or_unblocked_member_regains_conversation",
     ),
     entry(
         "6.6",
-        "POST /channel/subscriber_remove_all",
+        "`POST /channel/subscriber_remove_all`",
         Better("27"),
         "channels::remove_all_and_reset_remove_members_and_conversations",
     ),
     entry(
         "6.7",
-        "POST /channel/blacklist_add, _set, _remove, _remove_all",
+        "`POST /channel/blacklist_add`, `blacklist_set`, `blacklist_remove`, `blacklist_remove_all`",
         Same,
-        "channels::deny_listed_member_cannot_send channels::user_deny_list_blocks_direct_messages channels::readded_or_unblocked_member_regains_conversation",
+        "channels::deny_listed_member_cannot_send \
+         channels::user_deny_list_blocks_direct_messages \
+         channels::readded_or_unblocked_member_regains_conversation",
     ),
     entry(
         "6.8",
-        "POST /channel/whitelist_add, _set, _remove, _remove_all",
+        "`POST /channel/whitelist_add`, `whitelist_set`, `whitelist_remove`, `whitelist_remove_all`",
         Same,
         "channels::non_empty_allow_list_blocks_unlisted_senders channels::user_allow_list_is_enforced_when_enabled",
     ),
     entry(
         "6.9",
-        "GET /channel/whitelist",
+        "`GET /channel/whitelist`",
         Better("9"),
         "channels::allow_list_is_returned_as_objects channels::long_lists_are_stored_and_returned_in_full",
     ),
     entry(
         "7.1",
-        "POST /conversation/sync",
+        "`POST /conversation/sync`",
         Same,
-        "conversations::sync_without_msg_count_is_empty conversations::conversation_fields_match_upstream conversations::sync_applies_last_seqs_and_filters conversations::sync_paginates_after_filtering",
+        "conversations::sync_without_msg_count_is_empty \
+         conversations::conversation_fields_match_upstream \
+         conversations::sync_applies_last_seqs_and_filters \
+         conversations::sync_paginates_after_filtering",
     ),
-    entry("7.2", "POST /conversation/syncByChannels", Same, "conversations::sync_by_channels_keeps_request_order"),
-    entry("7.3", "POST /conversation/channels", Same, "conversations::conversation_channels_returns_stored_ids"),
-    entry("7.5", "POST /conversations/clearUnread", Same, "conversations::clear_unread_marks_all_messages_as_read"),
+    entry("7.2", "`POST /conversation/syncByChannels`", Same, "conversations::sync_by_channels_keeps_request_order"),
+    entry("7.3", "`POST /conversation/channels`", Same, "conversations::conversation_channels_returns_stored_ids"),
+    entry("7.5", "`POST /conversations/clearUnread`", Same, "conversations::clear_unread_marks_all_messages_as_read"),
     entry(
         "7.6",
-        "POST /conversations/setUnread",
+        "`POST /conversations/setUnread`",
         Better("8"),
         "conversations::set_unread_sets_exact_count conversations::set_unread_on_empty_channel_has_no_effect",
     ),
-    entry("7.7", "POST /conversations/delete", Same, "conversations::deleted_conversation_reappears_with_next_message"),
+    entry(
+        "7.7",
+        "`POST /conversations/delete`",
+        Same,
+        "conversations::deleted_conversation_reappears_with_next_message",
+    ),
     entry(
         "8.1",
-        "POST /user/token",
+        "`POST /user/token`",
         Same,
         "users::token_authenticates_only_its_device_flag \
          users::setting_master_token_kicks_its_device \
@@ -166,65 +205,84 @@ pub const P0_ROUTES: &[CompatEntry] = &[
     ),
     entry(
         "8.2",
-        "POST /user/device_quit",
+        "`POST /user/device_quit`",
         Same,
-        "users::device_quit_kicks_device_and_revokes_token users::device_quit_kicks_device_without_token users::ban_kicks_user_and_blocks_login_until_lifted",
+        "users::device_quit_kicks_device_and_revokes_token \
+         users::device_quit_kicks_device_without_token \
+         users::ban_kicks_user_and_blocks_login_until_lifted",
     ),
-    entry("8.3", "POST /user/onlinestatus", Better("9"), "users::onlinestatus_returns_one_entry_per_connection"),
-    entry("8.4", "POST /user/systemuids_add, systemuids_remove", Same, "users::system_uids_bypass_permission_checks"),
-    entry("8.5", "GET /user/systemuids", Better("9"), "users::system_uids_bypass_permission_checks"),
-    entry("10.1", "GET /route", Same, "node::route_addresses_match_sdk_formats"),
-    entry("10.2", "POST /route/batch", Same, "node::route_addresses_match_sdk_formats"),
+    entry("8.3", "`POST /user/onlinestatus`", Better("9"), "users::onlinestatus_returns_one_entry_per_connection"),
+    entry(
+        "8.4",
+        "`POST /user/systemuids_add`, `/user/systemuids_remove`",
+        Same,
+        "users::system_uids_bypass_permission_checks",
+    ),
+    entry("8.5", "`GET /user/systemuids`", Better("9"), "users::system_uids_bypass_permission_checks"),
+    entry("10.1", "`GET /route`", Same, "node::route_addresses_match_sdk_formats"),
+    entry("10.2", "`POST /route/batch`", Same, "node::route_addresses_match_sdk_formats"),
     entry(
         "11.1",
-        "GET /health, /healthz, /readyz",
+        "`GET /health`, `/healthz`, `/readyz`",
         Better("1"),
         "node::health_probes_and_metrics_respond node::manager_token_is_required_except_for_probes_and_preflight",
     ),
-    entry("11.5", "GET /metrics (on the API port)", Same, "node::health_probes_and_metrics_respond"),
+    entry("11.5", "`GET /metrics` on the API port", Same, "node::health_probes_and_metrics_respond"),
 ];
 
+/// The cluster test that covers several rows.
 pub const ANY_NODE_TEST: &str = "any_node::all_nodes_respond_identically_even_after_one_is_killed";
-const NO_MANAGER_REASON: &str = "our console has routes of its own";
+const NO_MANAGER_REASON: &str = "this server's console uses different routes";
 
-/// The other routes, and what version 3 added.
+/// All other routes, including those that upstream version 3 added.
 pub const OTHER_ROUTES: &[CompatEntry] = &[
-    entry("6.10", "POST /tmpchannel/subscriber_set", Same, "channels::temporary_channel_accepts_subscriber_list"),
+    entry("6.10", "`POST /tmpchannel/subscriber_set`", Same, "channels::temporary_channel_accepts_subscriber_list"),
     entry(
         "7.4",
-        "POST /conversation/syncMessages",
-        Missing("only nodes call it, and ours have a protocol of their own"),
+        "`POST /conversation/syncMessages`",
+        Missing("only upstream nodes call this route; this server has its own protocol between nodes"),
         "",
     ),
     entry(
         "8.6",
-        "POST /user/systemuids_add_to_cache, _remove_from_cache",
+        "`POST /user/systemuids_add_to_cache`, `/user/systemuids_remove_from_cache`",
         Same,
         "users::system_uids_bypass_permission_checks",
     ),
     entry(
         "8.7",
-        "POST /user/update_plugin_no",
+        "`POST /user/update_plugin_no`",
         Same,
         "tests/external/plugins/mod.rs::example_plugin_filters_counts_and_streams_reply",
     ),
-    entry("9", "POST /conn/kick, /conn/remove", Same, "node::conn_kick_and_remove_close_only_target_connection"),
-    entry("11.2", "GET /migrate/result", Same, "node::unsupported_features_return_stub_responses"),
-    entry("11.3", "GET /connz", Same, "node::connz_and_varz_report_connection_and_node_stats"),
-    entry("11.4", "GET /varz, /varz/setting", Same, "node::connz_and_varz_report_connection_and_node_stats"),
-    entry("11.6", "GET /metrics/app, /metrics/cluster, /metrics/system", Missing(NO_MANAGER_REASON), ""),
-    entry("11.7", "GET /docs, with GET /openapi.json", Same, "tests/e2e/openapi.rs::server_matches_openapi_spec"),
-    entry("12", "GET /tag, /tags, POST /tag/remove", Same, "node::unsupported_features_return_stub_responses"),
+    entry("9", "`POST /conn/kick`, `/conn/remove`", Same, "node::conn_kick_and_remove_close_only_target_connection"),
+    entry(
+        "11.2",
+        "`GET /migrate/result` (a stub that always reports `completed`)",
+        Same,
+        "node::unsupported_features_return_stub_responses",
+    ),
+    entry("11.3", "`GET /connz`", Same, "node::connz_and_varz_report_connection_and_node_stats"),
+    entry("11.4", "`GET /varz`, `/varz/setting`", Same, "node::connz_and_varz_report_connection_and_node_stats"),
+    entry("11.6", "`GET /metrics/app`, `/metrics/cluster`, `/metrics/system`", Missing(NO_MANAGER_REASON), ""),
+    entry("11.7", "`GET /docs`, `GET /openapi.json`", Same, "tests/e2e/openapi.rs::server_matches_openapi_spec"),
+    entry(
+        "12",
+        "`GET /tag`, `GET /tags`, `POST /tag/remove` (stubs, because this server has no tags)",
+        Same,
+        "node::unsupported_features_return_stub_responses",
+    ),
     entry(
         "13",
-        "Plugins",
+        "Plugin routes",
         Same,
         "tests/external/plugins/mod.rs::config_and_bindings_are_validated_and_persisted \
          tests/external/plugins/mod.rs::plugin_receives_http_requests_without_server_secrets",
     ),
     entry(
         "13.6",
-        "POST /plugins/wk.plugin.search/usersearch: built in, newest first and without scores ([search.md](../guide/search.md))",
+        "`POST /plugins/wk.plugin.search/usersearch`: [search](../guide/search.md) is built in, and returns results \
+         newest first, without scores",
         Better(""),
         "tests/e2e/search.rs::filters_paging_and_highlights_match_upstream_plugin \
          tests/e2e/search.rs::user_finds_only_currently_readable_messages \
@@ -232,255 +290,298 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     ),
     entry(
         "13.6",
-        "POST /message/search, which the reference lacks",
+        "`POST /message/search`, which upstream does not have",
         Better(""),
         "tests/e2e/search.rs::filters_paging_and_highlights_match_upstream_plugin",
     ),
     entry(
         "13.6",
-        "POST /plugins/wk.plugin.search/search",
-        Missing("built-in search is always on behalf of a user"),
+        "`POST /plugins/wk.plugin.search/search`",
+        Missing("the built-in search always runs on behalf of a user"),
         "",
     ),
-    entry("14", "/stress", Missing("/bench/v1 is there instead"), ""),
+    entry("14", "`/stress` routes", Missing("use `/bench/v1` instead"), ""),
     entry(
         "15",
-        "POST /manager/login",
+        "`POST /manager/login`",
         Better("16"),
         "tests/e2e/console/access.rs::sessions_have_account_permissions_and_end_on_logout_or_expiry",
     ),
-    entry("16", "/cluster", Missing(NO_MANAGER_REASON), ""),
-    entry("17", "Routes of older versions", Missing("not built"), ""),
+    entry("16", "Upstream's `/cluster` routes", Missing(NO_MANAGER_REASON), ""),
+    entry("17", "Routes of older upstream versions", Missing("not implemented"), ""),
     entry(
         "18.2",
-        "POST /message/send with the members of version 3",
+        "`POST /message/send` with the fields of upstream version 3",
         Same,
         "runtime/http/src/api/tests/messages.rs::send_accepts_v3_fields_and_wait_option",
     ),
-    entry("18.2", "POST /channel/messagesyncbatch", Same, "messages::messagesyncbatch_reads_multiple_channels"),
+    entry("18.2", "`POST /channel/messagesyncbatch`", Same, "messages::messagesyncbatch_reads_multiple_channels"),
     entry(
         "18.2",
-        "POST /conversation/list, /conversation/retry, /conversations/activate, /message/cmd/bind, unbind",
-        Missing("not built"),
+        "`POST /conversation/list`, `/conversation/retry`, `/conversations/activate`, `/message/cmd/bind`, \
+         `/message/cmd/unbind`",
+        Missing("not implemented"),
         "",
     ),
-    entry("18.4", "/bench/v1 for load generators", Same, "node::bench_api_creates_users_channels_and_subscribers"),
+    entry(
+        "18.4",
+        "`/bench/v1` routes for load generators",
+        Same,
+        "node::bench_api_creates_users_channels_and_subscribers",
+    ),
 ];
 
-/// Lines of the acceptance checklist (section 20).
+/// The items of the acceptance checklist (http-api 20).
 pub const CHECKLIST: &[CompatEntry] = &[
     entry(
         "1",
-        "Envelopes of every P0 route that is served",
+        "Every P0 route uses the specified response envelope.",
         Same,
-        "messages::send_rejects_invalid_requests messages::single_message_lookup_is_scoped_to_channel channels::subscriber_add_adds_or_replaces_members conversations::clear_unread_marks_all_messages_as_read users::token_authenticates_only_its_device_flag",
+        "messages::send_rejects_invalid_requests \
+         messages::single_message_lookup_is_scoped_to_channel \
+         channels::subscriber_add_adds_or_replaces_members \
+         conversations::clear_unread_marks_all_messages_as_read \
+         users::token_authenticates_only_its_device_flag",
     ),
     entry(
         "2",
-        "payload is padded base64, message_id a number, message_idstr its decimal",
+        "`payload` is padded base64, `message_id` is a number, and `message_idstr` is the same id as a string.",
         Same,
         "messages::message_fields_match_upstream node::json_fields_are_case_insensitive_and_strictly_typed",
     ),
     entry(
         "3",
-        "/message/send: data.message_id and data.client_msg_no; subscribers: status 200",
+        "`/message/send` returns `data.message_id` and `data.client_msg_no`. With `subscribers`, `status` is 200.",
         Same,
-        "messages::send_returns_outcome_and_deduplicates messages::command_to_subscriber_list_is_delivered_and_survives_crash",
+        "messages::send_returns_outcome_and_deduplicates \
+         messages::command_to_subscriber_list_is_delivered_and_survives_crash",
     ),
     entry(
         "4",
-        "System sender shown as empty; channel_id of person messages",
+        "The system sender has an empty `from_uid`. The `channel_id` of person messages matches upstream.",
         Same,
-        "messages::system_sender_is_shown_with_empty_from_uid messages::message_fields_match_upstream messages::person_channel_command_id_matches_upstream",
+        "messages::system_sender_is_shown_with_empty_from_uid \
+         messages::message_fields_match_upstream \
+         messages::person_channel_command_id_matches_upstream",
     ),
     entry(
         "5",
-        "messagesync: five windows, ascending, more, the echo",
+        "`/channel/messagesync` supports all five range modes, returns messages in ascending order, sets `more` and \
+         echoes the requested range.",
         Same,
         "messages::messagesync_supports_all_five_range_modes",
     ),
     entry(
         "6",
-        "conversation/sync: count, order, version, own messages, filters, paging",
+        "`/conversation/sync` matches upstream in `msg_count`, ordering, `version`, filters and pagination, and counts \
+         the user's own messages as read.",
         Same,
-        "conversations::sync_without_msg_count_is_empty conversations::conversation_fields_match_upstream conversations::own_message_marks_conversation_as_read conversations::sync_applies_last_seqs_and_filters conversations::sync_paginates_after_filtering conversations::newest_conversation_is_listed_first",
+        "conversations::sync_without_msg_count_is_empty \
+         conversations::conversation_fields_match_upstream \
+         conversations::own_message_marks_conversation_as_read \
+         conversations::sync_applies_last_seqs_and_filters \
+         conversations::sync_paginates_after_filtering \
+         conversations::newest_conversation_is_listed_first",
     ),
     entry(
         "7",
-        "/user/token: master kicks (12), banned user 200 with status 19",
+        "`/user/token` at the master level disconnects the device with reason 12. For a banned user, it returns HTTP \
+         200 with `status` 19.",
         Same,
         "users::setting_master_token_kicks_its_device users::set_token_for_banned_user_fails_with_http_200",
     ),
     entry(
         "8",
-        "/user/onlinestatus: one entry per connection, an object for no uid",
+        "`/user/onlinestatus` returns one entry per connection, and returns an object for empty input.",
         Same,
         "users::onlinestatus_returns_one_entry_per_connection",
     ),
-    entry("9", "/route formats", Same, "node::route_addresses_match_sdk_formats"),
-    entry("10", "Every node answers every P0 route identically", Same, ANY_NODE_TEST),
+    entry(
+        "9",
+        "`/route` returns addresses in the formats that the SDKs expect.",
+        Same,
+        "node::route_addresses_match_sdk_formats",
+    ),
+    entry("10", "Every node responds identically to every P0 route.", Same, ANY_NODE_TEST),
     entry(
         "11",
-        "Flags reset when not given; reasons 3, 4, 13, 19, 24, 25 seen by a client",
+        "A channel update resets omitted flags. Clients receive the reason codes 3, 4, 13, 19, 24 and 25.",
         Same,
         "channels::channel_update_resets_omitted_flags channels::client_receives_each_reason_code",
     ),
     entry(
         "12",
-        "Unknown path 404 in text, OPTIONS 204, CORS everywhere",
+        "An unknown path returns a plain-text 404, `OPTIONS` returns 204, and responses have CORS headers.",
         Same,
         "node::unknown_route_returns_plain_text_404 node::responses_have_cors_headers_and_preflight_succeeds",
     ),
     entry(
         "13",
-        "Manager: login, permissions, console pages",
-        Missing("login and permissions are there, but not the routes of the reference's console"),
+        "The manager port supports login, permissions and upstream's console.",
+        Missing("login and permissions work, but the routes of upstream's console are not implemented"),
         "",
     ),
-    entry("14", "/health, /healthz, /readyz, /metrics", Same, "node::health_probes_and_metrics_respond"),
+    entry(
+        "14",
+        "`/health`, `/healthz`, `/readyz` and `/metrics` respond as specified.",
+        Same,
+        "node::health_probes_and_metrics_respond",
+    ),
 ];
 
-/// Defects of the reference that its HTTP API shows (section 19).
+/// The defects of upstream's HTTP API (http-api 19).
 pub const API_DEFECTS: &[CompatEntry] = &[
     entry(
         "1",
-        "managerToken breaks node-to-node calls, preflight and probes",
+        "`managerToken` breaks calls between nodes, CORS preflight requests and health probes.",
         Better("1"),
         "node::manager_token_is_required_except_for_probes_and_preflight",
     ),
     entry(
         "2",
-        "/message/send cannot tell a refusal or the seq",
+        "`/message/send` cannot report a rejection or the seq.",
         Better("2"),
         "messages::send_returns_outcome_and_deduplicates messages::ban_and_disband_also_block_api_sends",
     ),
     entry(
         "3",
-        "/message finds the wrong message, or none",
+        "`/message` fails to find some messages, or returns a message from another channel.",
         Better("3"),
         "messages::single_message_lookup_is_scoped_to_channel",
     ),
     entry(
         "4",
-        "max_message_seq, last_message answer 400 for unused channels",
+        "`max_message_seq` and `last_message` return 400 for unused channels.",
         Better("4"),
         "messages::unused_channel_reads_as_empty_and_is_not_created",
     ),
-    entry("5", "messagesync with limit 0", Better("5"), "messages::messagesync_limit_defaults_to_100"),
+    entry(
+        "5",
+        "`messagesync` without a limit returns either no messages or all messages.",
+        Better("5"),
+        "messages::messagesync_limit_defaults_to_100",
+    ),
     entry(
         "6",
-        "Reads create channel configuration",
+        "Reading a channel creates its configuration.",
         Better("6"),
         "messages::unused_channel_reads_as_empty_and_is_not_created",
     ),
-    entry("7", "clearUnread, setUnread, delete use the local replica", Better("7"), ANY_NODE_TEST),
+    entry(
+        "7",
+        "`clearUnread`, `setUnread` and `delete` read the local replica, which may be stale.",
+        Better("7"),
+        ANY_NODE_TEST,
+    ),
     entry(
         "8",
-        "setUnread cannot raise, underflows",
+        "`setUnread` cannot increase the unread count, and can underflow.",
         Better("8"),
         "conversations::set_unread_sets_exact_count conversations::set_unread_on_empty_channel_has_no_effect",
     ),
     entry(
         "9",
-        "null instead of []",
+        "Empty lists are returned as `null` instead of `[]`.",
         Better("9"),
-        "users::onlinestatus_returns_one_entry_per_connection users::system_uids_bypass_permission_checks channels::allow_list_is_returned_as_objects",
+        "users::onlinestatus_returns_one_entry_per_connection \
+         users::system_uids_bypass_permission_checks \
+         channels::allow_list_is_returned_as_objects",
     ),
     entry(
         "10",
-        "Re-adding a subscriber marks everything read",
+        "Adding an existing member again marks all messages as read.",
         Better("10"),
         "channels::new_member_has_no_unread_and_readded_member_keeps_unread",
     ),
     entry(
         "11",
-        "Receivers of temporary commands live in memory",
+        "The recipients of a command sent to a list of users are kept only in memory.",
         Better("11"),
         "messages::command_to_subscriber_list_is_delivered_and_survives_crash",
     ),
     entry(
         "12",
-        "Last hand-out of /message/sync lost on leader change",
+        "The record of the last `/message/sync` response is lost when the leader changes.",
         Better("12"),
         "core/tests/core/groups.rs::commands_use_separate_log_and_are_kept_until_acked",
     ),
     entry(
         "13",
-        "channel/delete keeps members and messages",
+        "`/channel/delete` keeps members and messages.",
         Same,
         "channels::deleted_channel_rejects_sends_until_recreated",
     ),
     entry(
         "14",
-        "A call could end the process",
+        "Some requests can crash the process.",
         Better("14"),
         "node::route_addresses_match_sdk_formats node::connz_and_varz_report_connection_and_node_stats",
     ),
     entry(
         "15",
-        "onlinestatus of an empty array answers an object",
+        "`onlinestatus` returns an object instead of an array for empty input.",
         Same,
         "users::onlinestatus_returns_one_entry_per_connection",
     ),
     entry(
         "16",
-        "The login of the manager protected too little",
+        "The manager login provides too little protection.",
         Better(""),
         "tests/e2e/console/access.rs::sessions_have_account_permissions_and_end_on_logout_or_expiry",
     ),
     entry(
         "17",
-        "Figures of the server were shown without a login",
+        "Some metrics can be read without a login.",
         Better(""),
         "tests/e2e/console/access.rs::sessions_have_account_permissions_and_end_on_logout_or_expiry",
     ),
     entry(
         "18",
-        "Device tokens were shown",
+        "Device tokens are shown to operators.",
         Better(""),
         "tests/e2e/console/routes.rs::single_node_serves_lists_and_lookups_without_exposing_tokens",
     ),
     entry(
         "19",
-        "Two people could have two chats instead of one",
+        "A pair of users can have two person channels instead of one.",
         Better("19"),
         "core/base/src/ids/channel.rs::compose_is_symmetric_and_split_reverses_it",
     ),
     entry(
         "20",
-        "Session of a stream message registered on one node only",
+        "The session of a stream message is registered on only one node.",
         Better("20"),
         "events::stream_session_is_found_from_any_shard",
     ),
-    entry("21", "systemuids_add answers 400 after a stored change", Better("21"), ANY_NODE_TEST),
+    entry("21", "`systemuids_add` can return 400 although the change was stored.", Better("21"), ANY_NODE_TEST),
     entry(
         "22",
-        "/message/sync cut by its limit skips messages",
+        "Acknowledging a truncated `/message/sync` response skips commands.",
         Better("22"),
         "messages::command_sync_with_limit_skips_no_command",
     ),
     entry(
         "23",
-        "The first message of a range loses its header bits",
+        "The first message of a range is returned without its header bits.",
         Better("23"),
         "messages::message_fields_match_upstream",
     ),
     entry(
         "24",
-        "Downward windows from an unclamped start",
+        "Reading downward from a seq above the newest message returns too few messages.",
         Better("24"),
         "messages::messagesync_clamps_start_to_last_seq",
     ),
     entry(
         "25",
-        "Reads show entries that are not committed",
+        "Reads can return uncommitted messages.",
         Better("25"),
         "sim/check/src/oracle/durability.rs sim/check/src/oracle/message_sync.rs",
     ),
-    entry("26", "A failing node fails conversation/sync", Better("26"), ANY_NODE_TEST),
+    entry("26", "One failed node makes the whole `/conversation/sync` request fail.", Better("26"), ANY_NODE_TEST),
     entry(
         "27",
-        "Former members could go on reading a group",
+        "Former members can continue to read a group.",
         Better("27"),
         "channels::remove_all_and_reset_remove_members_and_conversations mutant:FormerMembersRead",
     ),

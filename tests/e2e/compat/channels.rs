@@ -1,4 +1,5 @@
-//! Channels, their lists, and what they mean for a client's SEND (http-api 6).
+//! Tests for the channel routes (http-api 6): creation, flags, members, deny lists and allow lists, and their effect on
+//! a client's SEND.
 
 use super::world::{World, pluck_sorted_strings};
 use serde_json::{Value, json};
@@ -16,13 +17,13 @@ fn channel_body(id: &str, channel_type: u8, extra: Value) -> Value {
 #[test]
 fn channel_is_created_with_members() {
     let w = World::start();
-    assert_eq!(w.sendack_reason("ann", "g", 2), 5, "nobody made it");
+    assert_eq!(w.sendack_reason("ann", "g", 2), 5, "the channel does not exist yet");
     w.post_ok("/channel", channel_body("g", 2, json!({"subscribers": ["ann", "", "bob", "ann"]})));
     assert_eq!(
         (w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2), w.sendack_reason("cid", "g", 2)),
         (1, 1, 3)
     );
-    // Again it changes nothing; members that are given are added.
+    // Posting an existing channel again keeps its members and adds the new ones.
     w.post_ok("/channel", channel_body("g", 2, json!({"subscribers": ["cid"]})));
     assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("cid", "g", 2)), (1, 1));
     w.post_ok("/channel", channel_body("g", 2, json!({"reset": 1, "subscribers": ["bob"]})));
@@ -46,11 +47,11 @@ fn channel_update_resets_omitted_flags() {
         w.post_ok(path, channel_body("g", 2, json!({"ban": 1})));
         assert_eq!(w.sendack_reason("ann", "g", 2), 19);
         w.post_ok(path, channel_body("g", 2, json!({"large": 1})));
-        assert_eq!(w.sendack_reason("ann", "g", 2), 1, "and members stay");
+        assert_eq!(w.sendack_reason("ann", "g", 2), 1, "the ban is reset and the members are kept");
         w.post_ok(path, channel_body("g", 2, json!({"send_ban": 1})));
         assert_eq!(w.sendack_reason("ann", "g", 2), 25);
         w.post_ok(path, channel_body("g", 2, json!({"ban": 2})));
-        assert_eq!(w.sendack_reason("ann", "g", 2), 1, "only 1 is true");
+        assert_eq!(w.sendack_reason("ann", "g", 2), 1, "only the value 1 sets a flag");
     }
     w.post_err("/channel/info", channel_body("", 2, json!({})));
     w.post_err("/channel/info", channel_body("g", 0, json!({})));
@@ -64,22 +65,22 @@ fn deleted_channel_rejects_sends_until_recreated() {
     w.api_send_many("ann", "g", 2, 2);
     w.post_ok("/channel/delete", channel_body("g", 2, json!({})));
     assert_eq!(w.sendack_reason("ann", "g", 2), 24);
-    assert_eq!(w.message_seqs("ann", "g", 2), [1, 2], "messages stay");
+    assert_eq!(w.message_seqs("ann", "g", 2), [1, 2], "the messages are kept");
     w.post_ok("/channel", channel_body("g", 2, json!({})));
-    assert_eq!(w.sendack_reason("ann", "g", 2), 1, "and so do members");
+    assert_eq!(w.sendack_reason("ann", "g", 2), 1, "the members are kept");
     w.post_err("/channel/delete", channel_body("ann", 1, json!({})));
     w.post_ok("/channel/delete", channel_body("never", 2, json!({})));
-    assert_eq!(w.sendack_reason("ann", "never", 2), 5, "an unknown one is not made by it");
+    assert_eq!(w.sendack_reason("ann", "never", 2), 5, "deleting an unknown channel must not create it");
 }
 
-/// Applications use types above those that have a name as they like; a product for customer service has 249 and 251.
+/// Applications may use channel types above the predefined ones. One customer service product uses 249 and 251.
 #[test]
 fn custom_channel_types_behave_like_groups() {
     let w = World::start();
     for channel_type in [13, 249, 251, 255] {
         let id = &*format!("chat{channel_type}-vtr");
         let body = |extra: Value| channel_body(id, channel_type, extra);
-        assert_eq!(w.sendack_reason("ann", id, channel_type), 5, "nobody made it");
+        assert_eq!(w.sendack_reason("ann", id, channel_type), 5, "the channel does not exist yet");
         w.post_ok("/channel", body(json!({"subscribers": ["ann", "bob"]})));
         let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
         assert_eq!(ann.send(id, channel_type, Flags::RED_DOT).0, 1, "type {channel_type}");
@@ -113,7 +114,7 @@ fn custom_channel_types_behave_like_groups() {
 fn subscriber_add_adds_or_replaces_members() {
     let w = World::start();
     w.post_ok("/channel/subscriber_add", json!({"channel_id": "g", "subscribers": ["ann", " ", "ann"]}));
-    assert_eq!(w.sendack_reason("ann", "g", 2), 1, "the type is 2 unless said otherwise, and the channel is made");
+    assert_eq!(w.sendack_reason("ann", "g", 2), 1, "the channel is created with the default type 2");
     w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
     assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (1, 1));
     w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"reset": 1, "subscribers": ["cid"]})));
@@ -137,7 +138,7 @@ fn new_member_has_no_unread_and_readded_member_keeps_unread() {
     w.api_send_many("ann", "g", 2, 1);
     w.wait_for_conversation("new", "g", |row| row["unread"] == json!(1));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(4));
-    // Nor is anything unread that they have read.
+    // Adding a member again does not mark read messages as unread either.
     w.post_ok("/conversations/clearUnread", json!({"uid": "bob", "channel_id": "g", "channel_type": 2}));
     w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(0));
@@ -167,7 +168,7 @@ fn user_and_agent_share_one_channel() {
     assert_eq!(user.send("bot", 11, Flags::RED_DOT).0, 1);
     let recv = agent.recv_message();
     assert_eq!(recv.channel_type, 11);
-    assert_eq!(agent.send("ann@bot", 11, Flags::RED_DOT).2, 2, "the agent names both");
+    assert_eq!(agent.send("ann@bot", 11, Flags::RED_DOT).2, 2, "the agent uses the id with both uids");
     assert_eq!((user.recv_message().message_seq, w.message_seqs("ann", "bot", 11)), (2, vec![1, 2]));
     assert_eq!(w.message_seqs("ann", "ann@bot", 11), [1, 2]);
 }
@@ -191,7 +192,7 @@ fn removed_member_cannot_send_or_receive() {
     w.wait_for_conversation("bob", "g", |_| true);
     w.post_ok(
         "/channel/subscriber_remove",
-        json!({"channel_id": "g", "subscribers": ["bob", "nobody"], "temp_subscriber": 1}),
+        json!({"channel_id": "g", "subscribers": ["bob", "unknown"], "temp_subscriber": 1}),
     );
     w.api_send_many("ann", "g", 2, 1);
     bob.expect_no_event();
@@ -211,7 +212,7 @@ fn remove_all_and_reset_remove_members_and_conversations() {
     w.api_send_many("ann", "g", 2, 1);
     w.post_ok("/channel/subscriber_remove_all", channel_body("g", 2, json!({})));
     assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (3, 3));
-    // Nobody reads on: what is said later is for the new members.
+    // Removed members lose the conversation, so that they cannot read later messages.
     w.wait_for_no_conversation("bob", "g");
     w.create_group("h", &["ann", "bob"]);
     w.api_send_many("ann", "h", 2, 1);
@@ -223,7 +224,7 @@ fn remove_all_and_reset_remove_members_and_conversations() {
     w.post_err("/channel/subscriber_remove_all", channel_body("g", 1, json!({})));
 }
 
-/// The checks that add and remove of both lists share.
+/// Asserts that the routes of `list` ("blacklist" or "whitelist") reject invalid requests.
 fn assert_invalid_list_updates_fail(w: &World, list: &str) {
     for action in ["add", "remove"] {
         let path = format!("/channel/{list}_{action}");
@@ -243,7 +244,7 @@ fn readded_or_unblocked_member_regains_conversation() {
     w.api_send_many("ann", "g", 2, 4);
     let conversation_counts = || {
         let rows = w.post("/conversation/sync", json!({"uid": "bob", "msg_count": 5}));
-        let rows = rows.as_array().expect("a list").clone();
+        let rows = rows.as_array().expect("expected a JSON array").clone();
         rows.iter().map(|c| (c["unread"].as_u64(), c["recents"].as_array().map(Vec::len))).collect::<Vec<_>>()
     };
     let cases = [
@@ -258,7 +259,9 @@ fn readded_or_unblocked_member_regains_conversation() {
         assert_eq!(conversation_counts(), [], "{list}_{exclude_action}");
         let restore_action = if restore_action.is_empty() { "add" } else { restore_action };
         w.post_ok(&format!("/channel/{list}_{restore_action}"), channel_body("g", 2, body));
-        let counts = wait_for("the group", TIMEOUT, || Some(conversation_counts()).filter(|rows| !rows.is_empty()));
+        let counts = wait_for("the conversation to reappear", TIMEOUT, || {
+            Some(conversation_counts()).filter(|rows| !rows.is_empty())
+        });
         assert_eq!(counts, [(Some(unread), Some(4))], "{list}_{restore_action}");
     }
 }
@@ -274,7 +277,7 @@ fn deny_listed_member_cannot_send() {
     let reasons = || [w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)];
     update_deny_list("add", &["ann"]);
     assert_eq!(reasons(), [4, 1]);
-    assert_eq!(w.sync_conversations("ann", json!({})), [json!(null); 0], "their conversation is gone");
+    assert_eq!(w.sync_conversations("ann", json!({})), [json!(null); 0], "the conversation is removed");
     update_deny_list("set", &["bob"]);
     assert_eq!(reasons(), [1, 4]);
     update_deny_list("set", &[]);
@@ -310,7 +313,7 @@ fn user_allow_list_is_enforced_when_enabled() {
         (1, 13, 13)
     );
     w.post_ok("/channel/info", channel_body("cid", 1, json!({"allow_stranger": 1})));
-    assert_eq!(w.sendack_reason("ann", "cid", 1), 1, "who allows strangers");
+    assert_eq!(w.sendack_reason("ann", "cid", 1), 1, "cid accepts non-contacts");
     w.post_ok("/channel/whitelist_remove", channel_body("bob", 1, json!({"uids": ["ann"]})));
     assert_eq!(w.sendack_reason("ann", "bob", 1), 13);
 }
@@ -326,7 +329,7 @@ fn non_empty_allow_list_blocks_unlisted_senders() {
     update_allow_list("add", &["ann"]);
     assert_eq!(reasons(), [1, 13]);
     update_allow_list("add", &["cid"]);
-    assert_eq!(w.sendack_reason("cid", "g", 2), 3, "it makes nobody a member");
+    assert_eq!(w.sendack_reason("cid", "g", 2), 3, "the allow list does not grant membership");
     update_allow_list("set", &["bob"]);
     assert_eq!(reasons(), [13, 1]);
     update_allow_list("remove", &["bob"]);
@@ -348,7 +351,7 @@ fn allow_list_is_returned_as_objects() {
     w.post_ok("/channel/whitelist_add", channel_body("g", 2, json!({"uids": ["bob", "ann", "bob"]})));
     let list = read("channel_id=g&channel_type=2");
     assert_eq!(pluck_sorted_strings(&list, "uid"), ["ann", "bob"]);
-    for entry in list.as_array().expect("a list") {
+    for entry in list.as_array().expect("expected a JSON array") {
         assert!(entry["id"].is_u64() && entry["created_at"].as_str().is_some_and(|t| t.starts_with("20")), "{entry}");
     }
     assert_eq!(w.api.get("/channel/whitelist?channel_type=2").status, 400);
@@ -384,7 +387,11 @@ fn group_supports_100k_members() {
     assert_eq!(last.send("g", 2, Flags::default()).0, 1);
     let received = [first.recv_message(), middle.recv_message()].map(|m| (m.channel_id.to_string(), m.message_seq));
     assert_eq!(received, [("g".to_owned(), 1), ("g".to_owned(), 1)]);
-    assert_eq!(w.sync_conversations("u77777", json!({"msg_count": 1})).len(), 1, "whoever was away finds it");
+    assert_eq!(
+        w.sync_conversations("u77777", json!({"msg_count": 1})).len(),
+        1,
+        "an offline member has the conversation"
+    );
     w.post_ok("/channel/subscriber_remove", channel_body("g", 2, json!({"subscribers": ["u50000"]})));
     assert_eq!(last.send("g", 2, Flags::default()).0, 1);
     assert_eq!(first.recv_message().message_seq, 2);
@@ -408,18 +415,18 @@ fn client_receives_each_reason_code() {
     set_info("g", 2, json!({"disband": 1}));
     assert_eq!(w.sendack_reason("ann", "g", 2), 24);
     set_info("ann", 1, json!({"send_ban": 1}));
-    assert_eq!(w.sendack_reason("ann", "bob", 1), 25, "they may not send at all");
-    assert_eq!(w.sendack_reason("bob", "ann", 1), 1, "but is written to");
+    assert_eq!(w.sendack_reason("ann", "bob", 1), 25, "send_ban blocks all sends of the user");
+    assert_eq!(w.sendack_reason("bob", "ann", 1), 1, "the user can still receive messages");
     assert_eq!(w.sendack_reason("bob", "a@b", 1), 16);
     assert_eq!(w.sendack_reason("bob", "x", 0), 23);
-    // The pair's own record.
+    // Ban the person channel between ann and bob, using its stored id.
     let channels = w.post("/conversation/channels", json!({"uid": "bob"}));
     let person_channel_id = channels
         .as_array()
-        .expect("a list")
+        .expect("expected a JSON array")
         .iter()
         .find_map(|c| c["channel_id"].as_str().filter(|id| id.contains('@')));
-    set_info(person_channel_id.expect("the pair of ann and bob"), 1, json!({"ban": 1}));
+    set_info(person_channel_id.expect("bob has a person channel"), 1, json!({"ban": 1}));
     assert_eq!(w.sendack_reason("bob", "ann", 1), 19);
 }
 
@@ -441,9 +448,9 @@ fn banned_user_cannot_connect() {
     w.post_ok("/channel/info", channel_body("eve", 1, json!({"ban": 1})));
     match Connection::connect(&w.server.tcp(), &Login::new("eve")) {
         Err(ConnectError::Refused(reason)) => assert_eq!(reason.0, 19),
-        other => panic!("not refused: {:?}", other.map(|_| ())),
+        other => panic!("expected a rejected login, got {:?}", other.map(|_| ())),
     }
-    assert_eq!(w.sendack_reason("ann", "eve", 1), 1, "others still write to them");
+    assert_eq!(w.sendack_reason("ann", "eve", 1), 1, "a banned user can still be sent messages");
     w.post_ok("/channel/info", channel_body("eve", 1, json!({})));
     drop(w.connect("eve"));
 }

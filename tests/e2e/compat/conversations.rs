@@ -1,4 +1,4 @@
-//! Conversations (http-api 7).
+//! Tests for the conversation routes (http-api 7): sync, unread counts and deletion.
 
 use super::world::{World, field_names, merge_fields, pluck_u64};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ fn conversation_body(uid: &str, id: &str, channel_type: u8, extra: Value) -> Val
 }
 
 fn channel_ids(rows: &[Value]) -> Vec<&str> {
-    rows.iter().map(|row| row["channel_id"].as_str().expect("an id")).collect()
+    rows.iter().map(|row| row["channel_id"].as_str().expect("channel_id is a string")).collect()
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn sync_without_msg_count_is_empty() {
     w.api_send_many("ann", "bob", 1, 1);
     assert_eq!(w.post("/conversation/sync", json!({"uid": "bob"})), json!([]));
     assert_eq!(w.post("/conversation/sync", json!({"uid": "bob", "msg_count": -1})), json!([]));
-    assert_eq!(w.post("/conversation/sync", json!({"uid": "nobody", "msg_count": 5})), json!([]));
+    assert_eq!(w.post("/conversation/sync", json!({"uid": "unknown", "msg_count": 5})), json!([]));
     w.post_err("/conversation/sync", json!({"uid": " ", "msg_count": 5}));
     w.post_err("/conversation/sync", json!({"uid": "bob", "msg_count": "5"}));
 }
@@ -43,10 +43,10 @@ fn conversation_fields_match_upstream() {
         "version",
     ];
     assert_eq!(field_names(&row), expected);
-    assert_eq!(pluck_u64(&row["recents"], "message_seq"), [3, 2, 1], "the newest first");
+    assert_eq!(pluck_u64(&row["recents"], "message_seq"), [3, 2, 1], "recents are ordered newest first");
     let newest = &row["recents"][0];
     assert_eq!((&row["last_client_msg_no"], &row["timestamp"]), (&newest["client_msg_no"], &newest["timestamp"]));
-    assert_eq!(row["version"], json!(newest["timestamp"].as_i64().expect("seconds") * 1_000_000_000));
+    assert_eq!(row["version"], json!(newest["timestamp"].as_i64().expect("timestamp is an integer") * 1_000_000_000));
     assert_eq!((&row["offset_msg_seq"], &row["unread"], &row["readed_to_msg_seq"]), (&json!(0), &json!(3), &json!(0)));
     let limited = w.sync_conversations("bob", json!({"msg_count": 2}));
     assert_eq!(pluck_u64(&limited[0]["recents"], "message_seq"), [3, 2]);
@@ -85,15 +85,15 @@ fn sync_applies_last_seqs_and_filters() {
     let sync = |extra: Value| w.sync_conversations("bob", extra);
     let rows = sync(json!({"last_msg_seqs": "ann:1:2|g:2:2"}));
     assert_eq!((channel_ids(&rows), pluck_u64(&rows[0]["recents"], "message_seq")), (vec!["ann"], vec![3]));
-    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "people too");
+    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "person channels are filtered too");
     w.post_ok("/conversations/clearUnread", conversation_body("bob", "ann", 1, json!({})));
     for extra in [json!({"version": 1}), json!({"only_unread": 1})] {
-        assert_eq!(channel_ids(&sync(extra)), ["g"], "only what is unread");
+        assert_eq!(channel_ids(&sync(extra)), ["g"], "only unread conversations are returned");
     }
     let mut filtered = sync(json!({"exclude_channel_types": [2]}));
     assert_eq!(channel_ids(&filtered), ["ann"]);
     filtered = sync(json!({"exclude_channel_types": [1, 2], "last_msg_seqs": "g:2:1"}));
-    assert_eq!(channel_ids(&filtered), ["g"], "what the client names is told all the same");
+    assert_eq!(channel_ids(&filtered), ["g"], "a channel in last_msg_seqs overrides the type filter");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn sync_paginates_after_filtering() {
     let mut all_ids: Vec<&str> = [&page1, &page2, &page3].into_iter().flat_map(|rows| channel_ids(rows)).collect();
     all_ids.sort();
     assert_eq!(all_ids, ["p1", "p2", "p3", "p4", "p5"]);
-    // Filtering comes first: a page is full as long as there are rows.
+    // Filtering is applied before pagination, so the page is still full.
     w.create_group("g1", &["bob"]);
     w.api_send_many("ann", "g1", 2, 1);
     let filtered = w.sync_conversations("bob", json!({"page": 1, "page_size": 3, "exclude_channel_types": [2]}));
@@ -134,7 +134,7 @@ fn sync_by_channels_keeps_request_order() {
         {"channel_id": "ann", "channel_type": 1},
     ]);
     let rows = w.post("/conversation/syncByChannels", json!({"uid": "bob", "channels": channels, "msg_count": 0}));
-    let rows = rows.as_array().expect("a list");
+    let rows = rows.as_array().expect("expected a JSON array");
     assert_eq!(channel_ids(rows), ["g", "never", "ann"]);
     assert_eq!((&rows[0]["recents"], &rows[1]["recents"]), (&json!([]), &json!([])));
     assert_eq!(pluck_u64(&rows[2]["recents"], "message_seq"), [2, 1]);
@@ -151,9 +151,14 @@ fn conversation_channels_returns_stored_ids() {
     let list = w.post("/conversation/channels", json!({"uid": "bob"}));
     let mut list: Vec<(String, u64)> = list
         .as_array()
-        .expect("a list")
+        .expect("expected a JSON array")
         .iter()
-        .map(|c| (c["channel_id"].as_str().expect("an id").to_owned(), c["channel_type"].as_u64().expect("a type")))
+        .map(|c| {
+            (
+                c["channel_id"].as_str().expect("channel_id is a string").to_owned(),
+                c["channel_type"].as_u64().expect("channel_type is an integer"),
+            )
+        })
         .collect();
     list.sort();
     assert_eq!(list.len(), 2);
@@ -162,7 +167,7 @@ fn conversation_channels_returns_stored_ids() {
         list.iter().any(|(id, channel_type)| *channel_type == 1 && (id == "ann@bob" || id == "bob@ann")),
         "{list:?}"
     );
-    assert_eq!(w.post("/conversation/channels", json!({"uid": "nobody"})), json!([]));
+    assert_eq!(w.post("/conversation/channels", json!({"uid": "unknown"})), json!([]));
 }
 
 #[test]
@@ -172,7 +177,7 @@ fn clear_unread_marks_all_messages_as_read() {
     w.wait_for_conversation("bob", "ann", |row| row["unread"] == json!(3));
     w.post_ok("/conversations/clearUnread", conversation_body("bob", "ann", 1, json!({"message_seq": 1})));
     w.wait_for_conversation("bob", "ann", |row| (&row["unread"], &row["readed_to_msg_seq"]) == (&json!(0), &json!(3)));
-    // The row is made if it is not there.
+    // `clearUnread` creates the conversation if it does not exist.
     w.create_group("g", &["ann"]);
     w.api_send_many("ann", "g", 2, 2);
     w.post_ok("/conversations/clearUnread", conversation_body("eve", "g", 2, json!({})));
@@ -220,12 +225,16 @@ fn deleted_conversation_reappears_with_next_message() {
     assert_eq!(
         w.sync_conversations("bob", json!({"last_msg_seqs": "ann:1:1"})),
         [json!(null); 0],
-        "nor up to the last deleted"
+        "last_msg_seqs must not restore a deleted conversation"
     );
     w.wait_for_conversation("ann", "bob", |_| true);
     w.api_send_many("ann", "bob", 1, 1);
     let row = w.wait_for_conversation("bob", "ann", |_| true);
-    assert_eq!((pluck_u64(&row["recents"], "message_seq"), &row["unread"]), (vec![3], &json!(1)), "only what is new");
+    assert_eq!(
+        (pluck_u64(&row["recents"], "message_seq"), &row["unread"]),
+        (vec![3], &json!(1)),
+        "old messages stay hidden"
+    );
     w.post_ok("/conversations/delete", conversation_body("bob", "never", 1, json!({})));
     assert_missing_fields_fail(&w, "/conversations/delete");
 }

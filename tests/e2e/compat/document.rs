@@ -1,4 +1,5 @@
-//! `docs/reference/compatibility.md` is made from the tables, and every piece of evidence that they name exists.
+//! Generates docs/reference/compatibility.md from the compatibility tables. The tests check that the page is up to date
+//! and that every test, file and mutant that it cites exists.
 
 use super::api_table::{API_DEFECTS, CHECKLIST, CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
 use super::semantic_defects::{Coverage, SEMANTIC_DEFECTS};
@@ -9,15 +10,30 @@ use wukong_tests::workspace_root;
 const INTRO: &str = "\
 # Compatibility
 
-Written by `UPDATE=1 cargo test --test e2e compat::document`, which also holds it to the truth: each line names the \
-tests that show it, and they exist. Those named like `module::test` lie in `tests/e2e/compat/` and run against the \
-real server; the others are named by their file.
+This page compares this server with upstream WuKongIM v2.2.5, and lists the tests that verify each item. Use it to check
+whether an existing backend will work unchanged. Section numbers refer to the
+[HTTP API specification](../spec/http-api.md), which describes each route in detail.
 
-The contract is the HTTP API of WuKongIM v2.2.5. *Same*: as the reference. *Better*: on purpose otherwise; the number is that of \
-the defect below. *Missing*: not there, and why.
+| Status | Meaning |
+|---|---|
+| Same | This server behaves like upstream. |
+| Better | This server differs on purpose, to fix a defect or add a feature. Numbers in parentheses refer to the \
+[upstream HTTP API defects](#upstream-http-api-defects). |
+| Missing | This server does not support the item. The reason follows the status. |
+
+The tests are cited in these forms:
+
+- `module::test` is an end-to-end test in `tests/e2e/compat/`, which runs against the real server.
+- `path::test` is a test in the given file of the repository.
+- A path without a test name is an oracle (an invariant check) or a scenario of the
+  [simulator](../internals/simulation.md).
+- `mutant:Name` is a deliberately injected bug that the tests must detect.
+
+This page is generated from the tables in `tests/e2e/compat/`, and a test checks that everything it cites exists. To
+change the page, edit the tables and run `UPDATE=1 cargo test --test e2e compat::document`.
 ";
 
-/// The evidence of one line, each piece on its own.
+/// Splits the evidence of a row into individual citations.
 fn split_citations(evidence: &str) -> impl Iterator<Item = &str> {
     evidence.split_whitespace()
 }
@@ -26,21 +42,23 @@ fn format_evidence(evidence: &str) -> String {
     split_citations(evidence).map(|citation| format!("`{citation}`")).collect::<Vec<_>>().join(", ")
 }
 
-fn write_table(out: &mut String, title: &str, id_column: &str, entries: &[CompatEntry]) {
+/// Appends a section with one table. `columns` holds the Markdown headers of the first two columns.
+fn write_table(out: &mut String, title: &str, intro: &str, columns: &str, entries: &[CompatEntry]) {
     let count = |predicate: fn(&CompatStatus) -> bool| entries.iter().filter(|entry| predicate(&entry.status)).count();
     let same = count(|v| matches!(v, CompatStatus::Same));
     let better = count(|v| matches!(v, CompatStatus::Better(_)));
     let missing = count(|v| matches!(v, CompatStatus::Missing(_)));
     let total = entries.len();
-    // Writing to a string does not fail.
-    let _ = writeln!(out, "\n## {title}\n\n{total} lines: {same} same, {better} better, {missing} missing.\n");
-    let _ = writeln!(out, "| {id_column} | What | Verdict | Shown by |\n|---|---|---|---|");
+    // Writing to a `String` cannot fail.
+    let _ = writeln!(out, "\n## {title}\n\n{intro}\n");
+    let _ = writeln!(out, "{total} items: {same} same, {better} better, {missing} missing.\n");
+    let _ = writeln!(out, "| {columns} | Status | Tests |\n|---|---|---|---|");
     for entry in entries {
         let status = match entry.status {
-            CompatStatus::Same => "same".to_owned(),
-            CompatStatus::Better("") => "better".to_owned(),
-            CompatStatus::Better(defects) => format!("better ({defects})"),
-            CompatStatus::Missing(reason) => format!("missing: {reason}"),
+            CompatStatus::Same => "Same".to_owned(),
+            CompatStatus::Better("") => "Better".to_owned(),
+            CompatStatus::Better(defects) => format!("Better ({defects})"),
+            CompatStatus::Missing(reason) => format!("Missing: {reason}"),
         };
         let _ = writeln!(out, "| {} | {} | {status} | {} |", entry.id, entry.title, format_evidence(entry.evidence));
     }
@@ -49,20 +67,21 @@ fn write_table(out: &mut String, title: &str, id_column: &str, entries: &[Compat
 fn write_semantic_defects(out: &mut String) {
     let covered = SEMANTIC_DEFECTS.iter().filter(|(_, _, coverage)| matches!(coverage, Coverage::CoveredBy(_))).count();
     let total = SEMANTIC_DEFECTS.len();
-    let _ = writeln!(out, "\n## Defects of the reference's semantics\n");
+    let _ = writeln!(out, "\n## Upstream message processing defects\n");
     let _ = writeln!(
         out,
-        "What would fail, should a defect of the reference be repeated: a test, an oracle of the simulator (`sim/check/src/oracle/`), or \
-         what must notice a planted bug (`mutant:`). {covered} of {total} are held so.\n"
+        "These problems can occur in upstream (section 13 of the [semantics specification](../spec/semantics.md)).\n\
+         The last column lists the tests that would fail if this server had the same problem.\n\n\
+         {covered} of {total} defects are covered by such a test.\n"
     );
-    let _ = writeln!(out, "| No. | Defect | What would fail |\n|---|---|---|");
+    let _ = writeln!(out, "| No. | Upstream defect | Tests |\n|---|---|---|");
     for (number, title, coverage) in SEMANTIC_DEFECTS {
         let cell = match coverage {
             Coverage::CoveredBy(evidence) => format_evidence(evidence),
             Coverage::SameAsUpstream(reason, evidence) => {
-                format!("kept, because {reason}: {}", format_evidence(evidence))
+                format!("Same as upstream, because {reason}: {}", format_evidence(evidence))
             }
-            Coverage::NotCovered(reason) => format!("nothing: {reason}"),
+            Coverage::NotCovered(reason) => format!("No test: {reason}."),
         };
         let _ = writeln!(out, "| {number} | {title} | {cell} |");
     }
@@ -70,10 +89,35 @@ fn write_semantic_defects(out: &mut String) {
 
 fn render_document() -> String {
     let mut out = INTRO.to_owned();
-    write_table(&mut out, "Routes that every back end uses (P0)", "Section", P0_ROUTES);
-    write_table(&mut out, "Other routes", "Section", OTHER_ROUTES);
-    write_table(&mut out, "Acceptance checklist", "No.", CHECKLIST);
-    write_table(&mut out, "Defects of the reference's HTTP API", "No.", API_DEFECTS);
+    write_table(
+        &mut out,
+        "Main routes",
+        "Application backends and load balancers call these routes. The specification gives them priority P0.",
+        "Section | Route",
+        P0_ROUTES,
+    );
+    write_table(
+        &mut out,
+        "Other routes",
+        "These routes are for administration or internal use, or come from other upstream versions.",
+        "Section | Route",
+        OTHER_ROUTES,
+    );
+    write_table(
+        &mut out,
+        "Acceptance checklist",
+        "Section 20 of the HTTP API specification lists these requirements.",
+        "No. | Requirement",
+        CHECKLIST,
+    );
+    write_table(
+        &mut out,
+        "Upstream HTTP API defects",
+        "Callers of upstream's API can encounter these problems. This server fixes those marked Better, and keeps\n\
+         those marked Same because backends depend on them. Section 19 of the HTTP API specification has the details.",
+        "No. | Upstream defect",
+        API_DEFECTS,
+    );
     write_semantic_defects(&mut out);
     out
 }
@@ -83,13 +127,13 @@ fn compatibility_document_is_up_to_date() {
     let path = workspace_root().join("docs/reference/compatibility.md");
     let expected = render_document();
     if std::env::var_os("UPDATE").is_some() {
-        fs::write(&path, &expected).expect("written");
+        fs::write(&path, &expected).expect("failed to write the page");
     }
     let actual = fs::read_to_string(&path).unwrap_or_default();
     assert!(actual == expected, "docs/reference/compatibility.md is out of date: run this test with UPDATE=1");
 }
 
-/// Where a piece of evidence lies, and what must stand there.
+/// Returns the file that `citation` refers to, and the text that the file must contain.
 fn resolve_citation(citation: &str) -> (String, String) {
     if let Some(mutant) = citation.strip_prefix("mutant:") {
         return ("core/base/src/mutants.rs".to_owned(), format!("    {mutant},"));
@@ -106,7 +150,7 @@ fn all_cited_tests_files_and_mutants_exist() {
     let entries = [P0_ROUTES, OTHER_ROUTES, CHECKLIST, API_DEFECTS].into_iter().flatten();
     let evidence_matches_status =
         entries.clone().all(|entry| matches!(entry.status, CompatStatus::Missing(_)) == entry.evidence.is_empty());
-    assert!(evidence_matches_status, "a line is missing or shown, not both");
+    assert!(evidence_matches_status, "a row must cite tests if and only if its status is not Missing");
     let all_evidence =
         entries.map(|entry| entry.evidence).chain(SEMANTIC_DEFECTS.iter().map(|(_, _, coverage)| match coverage {
             Coverage::CoveredBy(evidence) | Coverage::SameAsUpstream(_, evidence) => *evidence,
@@ -118,7 +162,7 @@ fn all_cited_tests_files_and_mutants_exist() {
             fs::read_to_string(workspace_root().join(&file)).unwrap_or_else(|e| panic!("{citation}: {file}: {e}"));
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("#[ignore"));
         let text = lines.collect::<Vec<_>>().join("\n");
-        // Tests within a module are indented.
+        // Remove the indentation of tests in inline modules.
         let text = text.replace("    #[test]\n    fn ", "#[test]\nfn ");
         assert!(text.contains(&expected), "{citation} is not in {file}");
     }
@@ -127,7 +171,7 @@ fn all_cited_tests_files_and_mutants_exist() {
 #[test]
 fn tables_cover_every_numbered_spec_item() {
     let numbers = |entries: &[CompatEntry]| {
-        entries.iter().map(|entry| entry.id.parse::<usize>().expect("a number")).collect::<Vec<_>>()
+        entries.iter().map(|entry| entry.id.parse::<usize>().expect("the id is a number")).collect::<Vec<_>>()
     };
     assert_eq!(numbers(CHECKLIST), (1..=14).collect::<Vec<_>>());
     assert_eq!(numbers(API_DEFECTS), (1..=27).collect::<Vec<_>>());

@@ -1,6 +1,7 @@
-//! Events of messages that are written while they are read (http-api 5).
+//! Tests for message events, which stream the content of a message after it was sent (http-api 5).
 //!
-//! The text of an open stream dies with its leader, which the last test is about. The others spare the victim while they need such text.
+//! The text of an open stream is lost if its leader crashes. The last test covers that case. The other tests suspend
+//! node kills while they depend on such text.
 
 use super::world::{TestClient, World, base64, field_names, merge_fields};
 use serde_json::{Value, json};
@@ -9,7 +10,7 @@ use wukong_proto::Frame;
 use wukong_proto::jsonrpc::ReplyBody;
 use wukong_tests::support::{JsonClient, TIMEOUT};
 
-/// A message that events will follow: from a bot to bob.
+/// Sends a stream message from `bot` to `bob` and returns the `data` field of the response.
 fn start_stream(w: &World, msg_no: &str) -> Value {
     let sent = w.api_send("bot", "bob", 1, json!({"client_msg_no": msg_no, "is_stream": 1}));
     assert_eq!(sent["reason"], json!(1), "{sent}");
@@ -28,7 +29,7 @@ fn delta_body(msg_no: &str, id: &str, text: &str) -> Value {
     event_body(msg_no, id, "stream.delta", json!({"payload": {"kind": "text", "delta": text}}))
 }
 
-/// The `data` of an answer.
+/// Posts `body`, checks the response envelope and returns its `data` field.
 fn post_for_data(w: &World, path: &str, body: Value) -> Value {
     let mut response = w.post(path, body);
     assert_eq!((field_names(&response).len(), &response["status"]), (2, &json!(200)), "{response}");
@@ -39,22 +40,26 @@ fn add_event(w: &World, body: Value) -> Value {
     post_for_data(w, "/message/event", body)
 }
 
-/// The message as bob syncs it.
+/// Returns the first message from `bot`, as `/channel/messagesync` returns it to `bob`.
 fn sync_first_message(w: &World, extra: Value) -> Value {
     let mut body = json!({"login_uid": "bob", "channel_id": "bot", "channel_type": 1});
     merge_fields(&mut body, extra);
     w.post("/channel/messagesync", body)["messages"][0].clone()
 }
 
-/// The next EVENT: type, id, data.
+/// Receives the next EVENT frame and returns its type, id and data. Acknowledges and skips any RECV before it.
 fn recv_event(client: &mut TestClient) -> (String, String, Value) {
     loop {
         match client.conn.recv(TIMEOUT) {
             Ok(Some(Event::Other(Frame::Event(e)))) => {
-                return (e.kind.to_string(), e.id.to_string(), serde_json::from_slice(&e.data).expect("JSON"));
+                return (
+                    e.kind.to_string(),
+                    e.id.to_string(),
+                    serde_json::from_slice(&e.data).expect("the event data is JSON"),
+                );
             }
-            Ok(Some(Event::Recv(recv))) => client.conn.recv_ack(&recv).expect("acknowledged"),
-            other => panic!("no EVENT: {other:?}"),
+            Ok(Some(Event::Recv(recv))) => client.conn.recv_ack(&recv).expect("failed to send RECVACK"),
+            other => panic!("expected EVENT, got {other:?}"),
         }
     }
 }
@@ -63,7 +68,8 @@ fn recv_event(client: &mut TestClient) -> (String, String, Value) {
 fn stream_session_is_found_from_any_shard() {
     let w = World::start();
     let sent = start_stream(&w, "m1");
-    // Nobody says who the sender is, or which message it is: the session does, on whatever shard.
+    // The event specifies neither the sender nor the message id. The server takes both from the stream session,
+    // regardless of which shard handles the request.
     let mut bob = w.connect("bob");
     w.server.victim.suspend_kills();
     let result = add_event(&w, delta_body("m1", "e1", "hel"));
@@ -71,9 +77,9 @@ fn stream_session_is_found_from_any_shard() {
     let (_, _, data) = recv_event(&mut bob);
     assert_eq!((&data["from_uid"], &data["message_id"]), (&json!("bot"), &sent["message_id"]));
     assert_eq!(sync_first_message(&w, json!({}))["setting"].as_u64().map(|s| s & 2), Some(2));
-    // Without one it is the system's.
+    // Without a stream session, the sender is the system account.
     assert_eq!(add_event(&w, delta_body("other", "e1", "x"))["from_uid"], json!("____system"));
-    // A number is that of a message within its channel.
+    // A `client_msg_no` is scoped to its channel, so another channel can reuse it.
     w.api_send("bot", "cid", 1, json!({"client_msg_no": "m1", "is_stream": 1}));
     let mut cid_delta = delta_body("m1", "e1", "another");
     merge_fields(&mut cid_delta, json!({"channel_id": "cid"}));
@@ -88,7 +94,7 @@ fn events_are_pushed_live_and_stored_when_stream_closes() {
     start_stream(&w, "m1");
     let device = |id: &str| Login { device_id: id.to_owned(), ..Login::new("bob") };
     let (mut bob, mut v4_client) = (w.login(&device("new")), w.login(&Login { version: 4, ..device("old") }));
-    let (mut json_client, _) = JsonClient::connect(&w.server.ws(), &device("easy")).expect("connected");
+    let (mut json_client, _) = JsonClient::connect(&w.server.ws(), &device("easy")).expect("failed to connect");
     let result = add_event(&w, delta_body("m1", "e1", "hel"));
     let expected_fields = [
         "channel_id",
@@ -106,19 +112,19 @@ fn events_are_pushed_live_and_stored_when_stream_closes() {
         (&json!("main"), &json!(0), &json!("open"))
     );
     add_event(&w, delta_body("m1", "e2", "lo"));
-    // An answer that was lost: the same event again.
+    // Retry the same event, as a backend does after a lost response.
     add_event(&w, delta_body("m1", "e2", "lo"));
     let close = event_body("m1", "e3", "Stream.Close", json!({"payload": {"end_reason": "3"}, "occurred_at": 77}));
     let result = add_event(&w, close.clone());
     assert_eq!((&result["msg_event_seq"], &result["stream_status"]), (&json!(1), &json!("closed")));
-    assert_eq!(add_event(&w, close), result, "repeated, it changes nothing");
+    assert_eq!(add_event(&w, close), result, "a duplicate event has no effect");
     w.post_err("/message/event", delta_body("m1", "e4", "late"));
     for (event_type, id) in [("stream.delta", "e1"), ("stream.delta", "e2"), ("Stream.Close", "e3")] {
         let (actual_type, actual_id, data) = recv_event(&mut bob);
         assert_eq!((actual_type.as_str(), actual_id.as_str()), (event_type, id));
-        match json_client.recv(TIMEOUT).expect("open").expect("an event").body {
+        match json_client.recv(TIMEOUT).expect("the connection is open").expect("an event arrives").body {
             ReplyBody::Event(e) => {
-                let json_data: Value = serde_json::from_slice(&e.data).expect("JSON");
+                let json_data: Value = serde_json::from_slice(&e.data).expect("the event data is JSON");
                 assert_eq!((&*e.kind, &*e.id, &json_data), (event_type, id, &data));
             }
             other => panic!("{other:?}"),
@@ -128,7 +134,7 @@ fn events_are_pushed_live_and_stored_when_stream_closes() {
             assert_eq!((&data["msg_event_seq"], &data["stream_status"]), (&json!(1), &json!("closed")));
         }
     }
-    // Codecs before version 5 fail on it.
+    // Clients before protocol version 5 cannot decode EVENT frames, so they receive none.
     v4_client.expect_no_event();
     w.server.victim.kill();
     let message = sync_first_message(&w, json!({}));
@@ -142,7 +148,8 @@ fn events_are_pushed_live_and_stored_when_stream_closes() {
         "snapshot": {"kind": "text", "text": "hello"},
     });
     let meta = json!({
-        "has_events": true, "completed": false, "event_version": 1, "last_msg_event_seq": 1, "event_count": 1, "events": [lane],
+        "has_events": true, "completed": false, "event_version": 1, "last_msg_event_seq": 1, "event_count": 1,
+        "events": [lane],
     });
     assert_eq!(message["event_meta"], meta);
     let basic = sync_first_message(&w, json!({"event_summary_mode": "basic"}));
@@ -180,7 +187,7 @@ fn invalid_event_requests_are_rejected() {
         merge_fields(&mut body, extra);
         w.post_err("/message/eventsync", body);
     }
-    // What it does not know, it ignores.
+    // Unknown fields and unknown visibility values are accepted.
     let mut with_unknown_fields = valid;
     merge_fields(&mut with_unknown_fields, json!({"headers": {"a": "b"}, "visibility": "anything"}));
     add_event(&w, with_unknown_fields);
@@ -207,17 +214,20 @@ fn eventsync_returns_lanes_with_filters_and_pagination() {
     let expected = json!({
         "client_msg_no": "m1", "from_msg_event_seq": 0, "next_msg_event_seq": 4, "more": 0, "filtered_by_event_key": "",
         "events": [
-            {"msg_event_seq": 1, "event_id": "of a", "event_key": "a", "event_type": "note", "visibility": "", "occurred_at": 7,
-             "payload": {"status": "", "end_reason": 0, "error": ""}},
+            {"msg_event_seq": 1, "event_id": "of a", "event_key": "a", "event_type": "note", "visibility": "",
+             "occurred_at": 7, "payload": {"status": "", "end_reason": 0, "error": ""}},
             {"msg_event_seq": 4, "event_id": "s", "event_key": "b", "event_type": "stream.snapshot", "visibility": "",
              "occurred_at": 0, "payload": {"rows": [1, 2]}},
         ],
     });
     let mut actual = sync_events(json!({}));
-    assert!(actual["events"][1]["occurred_at"].as_i64().is_some_and(|ms| ms > 1_600_000_000_000), "now: {actual}");
+    assert!(
+        actual["events"][1]["occurred_at"].as_i64().is_some_and(|ms| ms > 1_600_000_000_000),
+        "occurred_at defaults to the current time: {actual}"
+    );
     actual["events"][1]["occurred_at"] = json!(0);
     assert_eq!(actual, expected);
-    // Private ones are left out before the page is cut: it is full, and says whether there is more.
+    // Private events are filtered before the limit is applied, so the page is full and `more` is correct.
     let page = sync_events(json!({"limit": 2}));
     assert_eq!((page["events"].as_array().map(Vec::len), &page["more"]), (Some(2), &json!(0)));
     let page = sync_events(json!({"limit": 1}));
@@ -230,7 +240,7 @@ fn eventsync_returns_lanes_with_filters_and_pagination() {
         (filtered["events"].as_array().map(Vec::len), &filtered["filtered_by_event_key"]),
         (Some(1), &json!("b"))
     );
-    // Nothing is known of what nobody wrote.
+    // An unknown message has no events.
     assert_eq!(sync_events(json!({"client_msg_no": "m2"}))["events"], json!([]));
 }
 
@@ -251,7 +261,8 @@ fn snapshots_survive_crash_and_lost_deltas_are_reported() {
     w.server.kill9();
     w.server.launch();
     w.api = w.server.api();
-    // An empty text in its place would look like the whole one.
+    // The crash lost the delta. Closing the stream must fail, because an empty text would be stored as if it were
+    // complete.
     for event_type in ["stream.close", "stream.finish"] {
         let response = w.api.post("/message/event", &event_body("m1", "e3", event_type, json!({})));
         assert_eq!(response.status, 400);

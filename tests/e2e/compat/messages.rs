@@ -1,4 +1,4 @@
-//! Messages by HTTP (http-api 4).
+//! Tests for the message routes (http-api 4): sending, command sync, lookups and history sync.
 
 use super::world::{
     World, assert_failed, base64, default_payload, field_names, merge_fields, pluck_sorted_strings, pluck_u64,
@@ -23,15 +23,15 @@ fn send_returns_outcome_and_deduplicates() {
     assert!(data["message_id"].as_i64().is_some_and(|id| id > 0), "{response}");
     assert_eq!((&data["client_msg_no"], &data["message_seq"], &data["reason"]), (&json!("no1"), &json!(1), &json!(1)));
     for name in ["message_id", "message_seq", "client_msg_no", "reason"] {
-        assert_eq!(response[name], data[name], "{name} flat and within data");
+        assert_eq!(response[name], data[name], "{name} appears both at the top level and in data");
     }
-    // Sent again it is the same message.
+    // A resend with the same `client_msg_no` is deduplicated.
     let resent = w.api_send("ann", "bob", 1, json!({"client_msg_no": "no1"}));
     assert_eq!(&resent, data);
     assert_eq!(w.message_seqs("ann", "bob", 1), [1]);
-    // A number of the server's own.
+    // The server generates a `client_msg_no` if the given one is blank.
     let generated = w.api_send("ann", "bob", 1, json!({"client_msg_no": " "}));
-    let msg_no = generated["client_msg_no"].as_str().expect("a text");
+    let msg_no = generated["client_msg_no"].as_str().expect("expected a JSON string");
     assert!(
         msg_no.len() == 33 && msg_no.ends_with('0') && msg_no[..32].bytes().all(|b| b.is_ascii_hexdigit()),
         "{msg_no}"
@@ -80,7 +80,7 @@ fn send_delivers_to_users_and_groups() {
     w.api_send("ann", "bob", 1, json!({"client_msg_no": "p"}));
     let recv = bob.recv_message();
     assert_eq!((recv.channel_id.as_str(), recv.channel_type, &recv.payload), ("ann", 1, &default_payload()));
-    // The sender's own connection is one of their devices: the back end is another.
+    // The sender's connection receives the message too, because the backend counts as a different device.
     assert_eq!(ann.recv_message().channel_id.as_str(), "bob");
     w.api_send("ann", "g", 2, json!({}));
     for client in [&mut ann, &mut bob] {
@@ -116,7 +116,7 @@ fn ban_and_disband_also_block_api_sends() {
         }
     }
     set_flags(1, 0);
-    // Who does not wait learns nothing of it, as ever.
+    // With `wait: 0`, the response does not report the rejection, as in upstream.
     assert_eq!(w.api_send("ann", "g", 2, json!({"wait": 0}))["reason"], json!(1));
 }
 
@@ -134,30 +134,31 @@ fn send_timeout_returns_error_and_retry_is_stored_once() {
         });
         w.api.post("/message/send", &body)
     };
-    // A failover can exceed the shortened timeout too. The backend then sends again, as the error tells it to.
+    // A failover can also exceed the shortened timeout. In that case, retry as the error message recommends.
     let send_with_retries = |msg_no: &str, wait: u8| {
         let attempt = || Some(send(msg_no, wait)).filter(|response| !response.body.contains("no outcome within"));
-        let response = wait_for("an outcome", TIMEOUT, attempt);
+        let response = wait_for("a response other than a timeout", TIMEOUT, attempt);
         assert_eq!((response.status, &response.json()["reason"]), (200, &json!(1)), "{response:?}");
         response.json()
     };
     // No leader can be elected on stalled disks.
     w.server.victim.suspend_kills();
     send_with_retries("no1", 1);
-    std::fs::write(&stall_file, "").expect("the disk stalls");
+    std::fs::write(&stall_file, "").expect("failed to create the stall file");
     let started = Instant::now();
     let (response, elapsed) = (send("no2", 1), started.elapsed());
     assert_failed(&response);
-    assert!(elapsed >= Duration::from_secs(1), "the server gave up after {elapsed:?}");
+    assert!(elapsed >= Duration::from_secs(1), "the request timed out too early, after {elapsed:?}");
     assert!(
-        response.body.contains("no outcome within 1 s") && response.body.contains("client_msg_no, no2"),
+        response.body.contains("no outcome within 1 s")
+            && response.body.contains("retry with the same client_msg_no: no2"),
         "{response:?}"
     );
-    assert_eq!(send_with_retries("no3", 0)["message_seq"], 0, "a request that does not wait needs no disk");
-    std::fs::remove_file(&stall_file).expect("the disk goes on");
+    assert_eq!(send_with_retries("no3", 0)["message_seq"], 0, "wait: 0 responds before the disk write");
+    std::fs::remove_file(&stall_file).expect("failed to remove the stall file");
     let resent = send_with_retries("no2", 1);
     assert_eq!(resent["message_seq"], 2, "the message is stored once");
-    wait_for("the third", TIMEOUT, || (w.message_seqs("bob", "ann", 1) == [1, 2, 3]).then_some(()));
+    wait_for("all three messages", TIMEOUT, || (w.message_seqs("bob", "ann", 1) == [1, 2, 3]).then_some(()));
     w.server.victim.kill();
     assert_eq!(send_with_retries("no2", 1), resent);
 }
@@ -173,12 +174,16 @@ fn system_sender_is_shown_with_empty_from_uid() {
         w.post("/channel/messagesync", json!({"login_uid": "bob", "channel_id": "____system", "channel_type": 1}));
     let message = &page["messages"][0];
     assert_eq!((&message["from_uid"], &message["channel_id"]), (&json!(""), &json!("bob")), "{page}");
-    assert_eq!(w.api_send("____system", "bob", 1, json!({}))["message_seq"], json!(2), "by its name too");
+    assert_eq!(
+        w.api_send("____system", "bob", 1, json!({}))["message_seq"],
+        json!(2),
+        "the explicit system uid uses the same channel"
+    );
     let batch = json!({"from_uid": "____system", "subscribers": ["bob"], "payload": "aGk="});
     assert_eq!(w.post("/message/sendbatch", batch), json!({"fail_uids": [], "reason": []}));
     let system_page =
         w.post("/channel/messagesync", json!({"login_uid": "____system", "channel_id": "bob", "channel_type": 1}));
-    assert_eq!(pluck_u64(&system_page["messages"], "message_seq"), [1, 2, 3], "it reads its own side too");
+    assert_eq!(pluck_u64(&system_page["messages"], "message_seq"), [1, 2, 3], "the system uid can read it too");
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn commands_are_synced_until_acked() {
         |msg_no: &str| w.api_send("ann", "g", 2, json!({"header": {"sync_once": 1}, "client_msg_no": msg_no}));
     assert_eq!(send_command("c1")["message_seq"], json!(1));
     assert_eq!(send_command("c2")["message_seq"], json!(2));
-    assert_eq!(w.message_seqs("bob", "g", 2), [0; 0], "commands are not in the chat's log");
+    assert_eq!(w.message_seqs("bob", "g", 2), [0; 0], "commands are not stored in the message log");
     assert_eq!(w.message_seqs("bob", "g____cmd", 2), [1, 2]);
     let sync = |limit: i64| w.post("/message/sync", json!({"uid": "bob", "limit": limit, "message_seq": 99}));
     let list = sync(0);
@@ -210,16 +215,16 @@ fn commands_are_synced_until_acked() {
     assert_eq!(pluck_u64(&sync(1), "message_seq"), [1]);
     let ack = || w.post_ok("/message/syncack", json!({"uid": "bob", "last_message_seq": 7}));
     ack();
-    assert_eq!(pluck_u64(&sync(0), "message_seq"), [2], "only what was handed out last");
+    assert_eq!(pluck_u64(&sync(0), "message_seq"), [2], "only the commands of the last sync are acked");
     ack();
     assert_eq!(sync(0), json!([]));
     ack();
-    assert_eq!(pluck_sorted_strings(&w.post("/message/sync", json!({"uid": "nobody"})), "channel_id"), [""; 0]);
+    assert_eq!(pluck_sorted_strings(&w.post("/message/sync", json!({"uid": "unknown"})), "channel_id"), [""; 0]);
     w.post_err("/message/sync", json!({"uid": ""}));
     w.post_err("/message/sync", json!({"uid": "bob", "limit": -1}));
     w.post_err("/message/syncack", json!({"uid": "bob"}));
     w.post_err("/message/syncack", json!({"uid": "", "last_message_seq": 1}));
-    assert_eq!(w.sync_conversations("bob", json!({})), [json!(null); 0], "and they are no conversation");
+    assert_eq!(w.sync_conversations("bob", json!({})), [json!(null); 0], "commands create no conversation");
 }
 
 #[test]
@@ -227,7 +232,7 @@ fn command_sync_can_be_disabled() {
     let w = World::start_with(Options::default().env("WK_DISABLECMDMESSAGESYNC", "true"));
     w.api_send("ann", "bob", 1, json!({"header": {"sync_once": 1}}));
     assert_eq!(w.post("/message/sync", json!({"uid": "bob"})), json!([]));
-    assert_eq!(w.api.request("POST", "/message/syncack", &[], "").status, 200, "the body is not looked at");
+    assert_eq!(w.api.request("POST", "/message/syncack", &[], "").status, 200, "the body is ignored");
 }
 
 #[test]
@@ -242,15 +247,17 @@ fn command_sync_with_limit_skips_no_command() {
     let mut received = Vec::new();
     for _ in 0..8 {
         let list = w.post("/message/sync", json!({"uid": "bob", "limit": 2}));
-        for m in list.as_array().expect("a list") {
-            received
-                .push((m["channel_id"].as_str().expect("an id").to_owned(), m["message_seq"].as_u64().expect("a seq")));
+        for m in list.as_array().expect("expected a JSON array") {
+            received.push((
+                m["channel_id"].as_str().expect("channel_id is a string").to_owned(),
+                m["message_seq"].as_u64().expect("message_seq is an integer"),
+            ));
         }
         w.post_ok("/message/syncack", json!({"uid": "bob", "last_message_seq": 1}));
     }
     received.sort();
     let expected = ["g1", "g2"].iter().flat_map(|g| (1..=3).map(move |n| (format!("{g}____cmd"), n)));
-    assert_eq!(received, expected.collect::<Vec<_>>(), "each once, none left out");
+    assert_eq!(received, expected.collect::<Vec<_>>(), "each command is returned exactly once");
 }
 
 #[test]
@@ -259,7 +266,7 @@ fn person_channel_command_id_matches_upstream() {
     w.api_send("ann", "bob", 1, json!({"header": {"sync_once": 1}}));
     let list = w.post("/message/sync", json!({"uid": "bob"}));
     let id = list[0]["channel_id"].as_str().unwrap_or_else(|| panic!("no command: {list}"));
-    assert!(id == "ann____cmd" || id == "bob____cmd", "the second part with its suffix: {id}");
+    assert!(id == "ann____cmd" || id == "bob____cmd", "expected the second uid with the command suffix: {id}");
     assert_eq!(w.message_seqs("bob", "ann", 1), [0; 0]);
 }
 
@@ -267,17 +274,20 @@ fn person_channel_command_id_matches_upstream() {
 fn command_to_subscriber_list_is_delivered_and_survives_crash() {
     let mut w = World::start_for_crash_test();
     let (mut ann, mut eve) = (w.connect("ann"), w.connect("eve"));
-    let body = |no_persist: u8| json!({"subscribers": ["ann", "bob"], "header": {"sync_once": 1, "no_persist": no_persist}, "payload": "aGk="});
+    let body = |no_persist: u8| {
+        let header = json!({"sync_once": 1, "no_persist": no_persist});
+        json!({"subscribers": ["ann", "bob"], "header": header, "payload": "aGk="})
+    };
     assert_eq!(w.post("/message/send", body(0))["status"], json!(200));
     let recv = ann.recv_message();
     assert_eq!((recv.channel_type, recv.flags.sync_once()), (8, true), "{recv:?}");
-    // Only now, and only to who is there.
+    // With `no_persist`, the command is delivered only to online users and is not stored.
     assert_eq!(w.post("/message/send", body(1))["status"], json!(200));
     let recv = ann.recv_message();
     assert_eq!((recv.channel_id.as_str(), recv.channel_type), ("systemcmdonline", 8));
     eve.expect_no_event();
     assert_eq!(w.post("/message/sync", json!({"uid": "bob"})).as_array().map(Vec::len), Some(1));
-    // The list outlives the process.
+    // The subscriber list survives a restart.
     drop((ann, eve));
     w.server.restart();
     w.post("/message/send", body(0));
@@ -303,13 +313,13 @@ fn sendbatch_sends_one_message_per_recipient() {
     w.post_err("/message/sendbatch", json!({"from_uid": "ann", "subscribers": ["bob"]}));
 }
 
-/// Five messages of ann to bob; their objects.
+/// Sends five messages from ann to bob and returns them as `/channel/messagesync` reports them.
 fn send_five_messages(w: &World) -> Vec<Value> {
     for n in 1..=5 {
         w.api_send("ann", "bob", 1, json!({"client_msg_no": format!("no{n}"), "topic": "t", "expire": 3600}));
     }
     let page = w.post("/channel/messagesync", json!({"login_uid": "bob", "channel_id": "ann", "channel_type": 1}));
-    page["messages"].as_array().expect("a list").clone()
+    page["messages"].as_array().expect("expected a JSON array").clone()
 }
 
 #[test]
@@ -333,14 +343,14 @@ fn message_fields_match_upstream() {
         "topic",
     ];
     assert_eq!(field_names(m), expected);
-    assert_eq!(m["message_idstr"], json!(m["message_id"].as_i64().expect("a number").to_string()));
+    assert_eq!(m["message_idstr"], json!(m["message_id"].as_i64().expect("message_id is an integer").to_string()));
     assert_eq!((&m["payload"], &m["from_uid"], &m["channel_id"]), (&json!("aGk="), &json!("ann"), &json!("bob")));
     assert_eq!((&m["expire"], &m["topic"], &m["client_msg_no"]), (&json!(3600), &json!("t"), &json!("no1")));
-    // The first of a range has its header like all others.
+    // Every message has its header bits, including the first one of the range.
     for m in &messages {
         assert_eq!(m["header"], json!({"no_persist": 0, "red_dot": 1, "sync_once": 0}));
     }
-    // Without a topic the member is left out.
+    // The `topic` field is omitted if it is empty.
     w.api_send("ann", "cid", 1, json!({}));
     let page = w.post("/channel/messagesync", json!({"login_uid": "cid", "channel_id": "ann", "channel_type": 1}));
     assert_eq!(page["messages"][0].get("topic"), None);
@@ -360,8 +370,10 @@ fn messages_are_looked_up_by_seq_id_and_client_msg_no() {
         );
         pluck_u64(&page["messages"], "message_seq")
     };
-    let keys = json!({"message_seqs": [4, 99, 2], "message_ids": [messages[0]["message_id"], 1], "client_msg_nos": ["no3", "none"]});
-    assert_eq!(lookup(keys), [4, 2, 1, 3], "seqs, then ids, then numbers, in the order asked; misses left out");
+    let keys = json!({
+        "message_seqs": [4, 99, 2], "message_ids": [messages[0]["message_id"], 1], "client_msg_nos": ["no3", "none"],
+    });
+    assert_eq!(lookup(keys), [4, 2, 1, 3], "matches by seq, then id, then client_msg_no, each in request order");
     assert_eq!(lookup(json!({})), [0; 0]);
     w.post_err("/messages", json!({"login_uid": "bob", "channel_id": "", "channel_type": 1}));
     w.post_err("/messages", json!({"channel_id": "ann", "channel_type": 1}));
@@ -387,7 +399,11 @@ fn single_message_lookup_is_scoped_to_channel() {
     let not_found = json!({"status": 404});
     assert_eq!(lookup("ann", json!({"message_id": 1})), not_found);
     assert_eq!(lookup("ann", json!({"client_msg_no": "none"})), not_found);
-    assert_eq!(lookup("cid", json!({"message_id": messages[2]["message_id"]})), not_found, "of another channel");
+    assert_eq!(
+        lookup("cid", json!({"message_id": messages[2]["message_id"]})),
+        not_found,
+        "the id is in another channel"
+    );
     w.post_err("/message", json!({"login_uid": "bob", "channel_id": "ann", "channel_type": 1}));
     w.post_err("/message", json!({"channel_id": "ann", "channel_type": 1, "message_id": 1}));
     w.post_err("/message", json!({"login_uid": "bob", "channel_id": "ann", "message_id": 1}));
@@ -398,8 +414,10 @@ fn single_message_lookup_is_scoped_to_channel() {
 fn message_is_found_by_client_msg_no() {
     let w = World::start();
     let messages = send_five_messages(&w);
-    let person_channel_id =
-        w.post("/conversation/channels", json!({"uid": "bob"}))[0]["channel_id"].as_str().expect("an id").to_owned();
+    let person_channel_id = w.post("/conversation/channels", json!({"uid": "bob"}))[0]["channel_id"]
+        .as_str()
+        .expect("channel_id is a string")
+        .to_owned();
     assert!(person_channel_id == "ann@bob" || person_channel_id == "bob@ann", "{person_channel_id}");
     let path = |id: &str, msg_no: &str| {
         format!("/message/byclientmsgno?channel_id={}&channel_type=1&client_msg_no={msg_no}", id.replace('@', "%40"))
@@ -415,14 +433,18 @@ fn message_is_found_by_client_msg_no() {
     }
 }
 
-/// Seqs and `more` of one window of the group g.
+/// Syncs one range of the group `g` and returns the seqs and the `more` flag.
 fn sync_range(w: &World, start: u64, end: u64, limit: i64, pull_mode: u8) -> (Vec<u64>, u64) {
     let page = w.post("/channel/messagesync", json!({
         "login_uid": "ann", "channel_id": "g", "channel_type": 2, "start_message_seq": start, "end_message_seq": end,
         "limit": limit, "pull_mode": pull_mode, "event_summary_mode": "basic", "include_event_meta": 1, "stream_v2": 1,
     }));
-    assert_eq!((&page["start_message_seq"], &page["end_message_seq"]), (&json!(start), &json!(end)), "the echo");
-    (pluck_u64(&page["messages"], "message_seq"), page["more"].as_u64().expect("0 or 1"))
+    assert_eq!(
+        (&page["start_message_seq"], &page["end_message_seq"]),
+        (&json!(start), &json!(end)),
+        "the range is echoed"
+    );
+    (pluck_u64(&page["messages"], "message_seq"), page["more"].as_u64().expect("more is an integer"))
 }
 
 #[test]
@@ -430,12 +452,12 @@ fn messagesync_supports_all_five_range_modes() {
     let w = World::start();
     w.create_group("g", &["ann"]);
     w.api_send_many("ann", "g", 2, 10);
-    assert_eq!(sync_range(&w, 0, 0, 3, 0), (vec![8, 9, 10], 1), "the newest");
-    assert_eq!(sync_range(&w, 4, 0, 3, 1), (vec![4, 5, 6], 1), "upwards");
-    assert_eq!(sync_range(&w, 4, 7, 100, 1), (vec![4, 5, 6], 0), "upwards, to a bound that is not in it");
-    assert_eq!(sync_range(&w, 6, 0, 3, 0), (vec![4, 5, 6], 1), "downwards");
-    assert_eq!(sync_range(&w, 6, 3, 100, 0), (vec![4, 5, 6], 0), "downwards, to a bound that is not in it");
-    assert_eq!(sync_range(&w, 6, 8, 100, 0), (vec![], 0), "downwards to what is above");
+    assert_eq!(sync_range(&w, 0, 0, 3, 0), (vec![8, 9, 10], 1), "newest messages");
+    assert_eq!(sync_range(&w, 4, 0, 3, 1), (vec![4, 5, 6], 1), "upward");
+    assert_eq!(sync_range(&w, 4, 7, 100, 1), (vec![4, 5, 6], 0), "upward with an exclusive end");
+    assert_eq!(sync_range(&w, 6, 0, 3, 0), (vec![4, 5, 6], 1), "downward");
+    assert_eq!(sync_range(&w, 6, 3, 100, 0), (vec![4, 5, 6], 0), "downward with an exclusive end");
+    assert_eq!(sync_range(&w, 6, 8, 100, 0), (vec![], 0), "downward with the end above the start");
     assert_eq!(sync_range(&w, 9, 0, 3, 1), (vec![9, 10], 0));
     assert_eq!(sync_range(&w, 2, 0, 3, 0), (vec![1, 2], 0));
     let body = |id: &str| json!({"login_uid": "ann", "channel_id": id, "channel_type": 2});
@@ -453,7 +475,7 @@ fn messagesync_supports_all_five_range_modes() {
 fn messagesync_limit_defaults_to_100() {
     let w = World::start();
     w.create_group("g", &["ann"]);
-    // Who does not wait is promised nothing.
+    // Sends with `wait: 0` can be lost if a node is killed.
     w.server.victim.suspend_kills();
     for _ in 0..101 {
         w.api_send("ann", "g", 2, json!({"wait": 0}));
@@ -503,8 +525,8 @@ fn unused_channel_reads_as_empty_and_is_not_created() {
         assert_eq!(w.get("/channel/last_message?channel_id=never&channel_type=2"), json!({"status": 404}));
         assert_eq!(w.message_seqs("ann", "never", 2), [0; 0]);
     }
-    assert_eq!(w.post("/conversation/channels", json!({"uid": "ann"})), json!([]), "a read creates nothing");
-    assert_eq!(w.sendack_reason("ann", "never", 2), 5, "and no channel");
+    assert_eq!(w.post("/conversation/channels", json!({"uid": "ann"})), json!([]), "a read creates no conversation");
+    assert_eq!(w.sendack_reason("ann", "never", 2), 5, "a read creates no channel");
 }
 
 #[test]
@@ -535,7 +557,7 @@ fn client_and_api_sends_share_one_log() {
     assert_eq!(
         (&sent["message_id"], &sent["message_seq"]),
         (&json!(id), &json!(1)),
-        "the same number, the same message"
+        "an API send is deduplicated against a client send"
     );
     let mut bob = w.connect("bob");
     assert_eq!(w.api_send("ann", "bob", 1, json!({}))["message_seq"], json!(2));
@@ -554,10 +576,10 @@ fn client_command_is_stored_in_command_log() {
     let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
     assert_eq!(ann.send("g", 2, Flags::SYNC_ONCE).0, 1);
     let recv = bob.recv_message();
-    assert_eq!((recv.channel_id.as_str(), recv.flags.sync_once()), ("g", true), "without the suffix");
+    assert_eq!((recv.channel_id.as_str(), recv.flags.sync_once()), ("g", true), "the channel id has no command suffix");
     assert_eq!((w.message_seqs("bob", "g", 2), w.message_seqs("bob", "g____cmd", 2)), (vec![], vec![1]));
     for id in ["g____cmd", "systemcmdonline"] {
-        assert_eq!(ann.send(id, 2, Flags::RED_DOT).0, 16, "{id} is not a client's to name");
+        assert_eq!(ann.send(id, 2, Flags::RED_DOT).0, 16, "clients must not send to the reserved id {id}");
     }
 }
 
@@ -572,10 +594,14 @@ fn only_master_device_recvack_acks_command() {
     let (mut bob, mut cid) = (w.login(&login("bob")), w.login(&login("cid")));
     w.api_send("ann", "g", 2, json!({"header": {"sync_once": 1}}));
     assert!(bob.recv_message().flags.sync_once() && cid.recv_message().flags.sync_once());
-    wait_for("the master's acknowledgement to count", TIMEOUT, || {
+    wait_for("the master device's RECVACK to ack the command", TIMEOUT, || {
         (w.post("/message/sync", json!({"uid": "bob"})) == json!([])).then_some(())
     });
-    assert_eq!(pluck_u64(&w.post("/message/sync", json!({"uid": "cid"})), "message_seq"), [1], "a slave's does not");
+    assert_eq!(
+        pluck_u64(&w.post("/message/sync", json!({"uid": "cid"})), "message_seq"),
+        [1],
+        "a slave device's RECVACK does not ack the command"
+    );
 }
 
 #[test]
@@ -585,5 +611,5 @@ fn expired_message_is_not_returned() {
     w.api_send("ann", "g", 2, json!({"expire": 1}));
     w.api_send("ann", "g", 2, json!({"expire": 3600}));
     w.api_send_many("ann", "g", 2, 1);
-    wait_for("the first to expire", TIMEOUT, || (w.message_seqs("ann", "g", 2) == [2, 3]).then_some(()));
+    wait_for("the first message to expire", TIMEOUT, || (w.message_seqs("ann", "g", 2) == [2, 3]).then_some(()));
 }

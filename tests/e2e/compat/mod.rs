@@ -1,5 +1,7 @@
-//! What back ends written against the reference rely on, line by line, against the real server. Each test is named in
-//! `docs/reference/compatibility.md`, which the module `document` writes and checks.
+//! Tests that the real server behaves as backends written for upstream WuKongIM expect.
+//!
+//! The modules `api_table` and `semantic_defects` map each item of the spec to its tests. The module `document`
+//! generates docs/reference/compatibility.md from those tables.
 
 mod any_node;
 mod api_table;

@@ -1,4 +1,5 @@
-//! What holds for all routes (http-api 2), addresses, probes and figures (10, 11), and what load generators need (18.4).
+//! Tests for the conventions that apply to all routes (http-api 2), for route discovery (http-api 10), for health
+//! probes and statistics (http-api 11), and for the load generator API (http-api 18.4).
 
 use super::world::{World, assert_failed};
 use serde_json::{Value, json};
@@ -7,7 +8,8 @@ use std::net::TcpStream;
 use wukong_proto::Flags;
 use wukong_tests::support::{Api, Options, TIMEOUT, wait_for};
 
-/// Figures are those of one node: in a cluster the back end names that of the clients.
+/// Gets a statistics route. Statistics are per node, so in a cluster this selects the node that the clients connect to.
+/// `path` must already have a query string.
 fn get_node_stats(w: &World, path: &str) -> Value {
     if w.server.is_cluster() { w.get(&format!("{path}&node_id={}", w.server.node_id())) } else { w.get(path) }
 }
@@ -58,7 +60,7 @@ fn json_fields_are_case_insensitive_and_strictly_typed() {
     let response =
         w.api.request("POST", "/channel", &[("Content-Type", "text/html")], r#"{"channel_id":"g","channel_type":2}"#);
     assert_eq!((response.status, response.header("content-type")), (200, Some("application/json; charset=utf-8")));
-    // Bytes may come as numbers too.
+    // A payload may also be an array of byte values.
     let sent =
         w.post("/message/send", json!({"from_uid": "a", "channel_id": "b", "channel_type": 1, "payload": [104, 105]}));
     assert_eq!(sent["data"]["reason"], json!(1));
@@ -84,7 +86,7 @@ fn manager_token_is_required_except_for_probes_and_preflight() {
     }
     assert_eq!(w.api.request("OPTIONS", "/message/send", &[], "").status, 204);
     assert_eq!(w.api.request("GET", "/route", &[("token", "secret")], "").status, 200);
-    // The other routes that used to fail with it: online status and conversation sync.
+    // Upstream fails on these two routes when a manager token is set.
     let token = [("token", "secret")];
     assert_eq!(w.api.request("POST", "/user/onlinestatus", &token, r#"["ann"]"#).json(), json!([]));
     assert_eq!(w.api.request("POST", "/conversation/sync", &token, r#"{"uid":"ann","msg_count":1}"#).json(), json!([]));
@@ -98,7 +100,8 @@ fn route_addresses_match_sdk_formats() {
     assert_eq!(w.get("/route?uid=ann"), external_addrs);
     assert_eq!(w.get("/route?intranet=2"), external_addrs);
     assert_eq!(w.get("/route?intranet=1")["ws_addr"], json!(""));
-    // A cluster has a group for each leader, so these two are of one slot. Those of several are in ../cluster.rs.
+    // A cluster returns one group per leader, so this test uses two uids in the same slot. tests/e2e/cluster.rs covers
+    // uids in different slots.
     let mut expected_batch = external_addrs;
     expected_batch["uids"] = json!(["ann", "bob70"]);
     assert_eq!(w.post("/route/batch", expected_batch["uids"].clone()), json!([expected_batch]));
@@ -117,13 +120,13 @@ fn route_addresses_match_sdk_formats() {
 #[test]
 fn health_probes_and_metrics_respond() {
     let w = World::start();
-    // It would tell of a node that is missing.
+    // `/health` would report a killed node.
     w.server.victim.suspend_kills();
     assert_eq!(w.get("/health"), json!({"status": "ok"}));
     assert_eq!(w.get("/healthz"), json!({"status": "ok"}));
     assert_eq!(w.get("/readyz"), json!({"ready": true}));
     w.server.victim.kill();
-    // A shard that is slow to respond is left out of the page.
+    // A shard that is slow to respond is omitted from the metrics, so retry until one is included.
     let page = wait_for("the metrics of a shard", TIMEOUT, || {
         Some(w.api.get("/metrics"))
             .filter(|page| page.body.lines().any(|line| line.starts_with("wukongim_sends_total")))
@@ -205,10 +208,10 @@ fn unsupported_features_return_stub_responses() {
 fn oversized_body_or_list_is_rejected() {
     let w = World::start();
     let headers = format!("POST /channel HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", (32 << 20) + 1);
-    let mut stream = TcpStream::connect(w.server.http()).expect("the API listens");
-    stream.write_all(headers.as_bytes()).expect("the head is taken");
+    let mut stream = TcpStream::connect(w.server.http()).expect("failed to connect to the API");
+    stream.write_all(headers.as_bytes()).expect("failed to send the headers");
     let mut status = [0; 12];
-    stream.read_exact(&mut status).expect("it is not waited for");
+    stream.read_exact(&mut status).expect("the server responds without waiting for the body");
     assert_eq!(&status, b"HTTP/1.1 413");
     w.server.victim.kill();
     let too_many_uids: Vec<Value> = (0..10_001).map(|n| json!(format!("u{n}"))).collect();
@@ -240,7 +243,7 @@ fn bench_api_creates_users_channels_and_subscribers() {
     assert_eq!(w.sendack_reason("u0", "g", 2), 3);
     let reset = batch("items", json!([{"channel_id": "g", "channel_type": 2, "subscribers": ["u0"], "reset": true}]));
     assert_failed(&post("/bench/v1/channels/subscribers", reset));
-    // SENDs are counted at the node of their connection.
+    // SENDs are counted on the node that owns the connection.
     let snapshot = Api::new(&w.server.own_http()).request("GET", "/bench/v1/snapshot", &bearer, "").json();
     assert!(snapshot["counts"]["sends"].as_u64().is_some_and(|n| n >= 3));
 }

@@ -1,5 +1,5 @@
-//! What back ends had to build around the reference: people whom strangers cannot reach, sends by a user's rights, and messages for some
-//! of a group (semantics 4.6.4, 4.11.7, 4.11.8).
+//! Tests for access control features that upstream lacks (semantics 4.6.4, 4.11.7, 4.11.8): `whitelist_only` users, API
+//! sends that check the sender's permissions, and group messages with an audience.
 
 use super::world::{World, base64, merge_fields, pluck_u64};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ fn channel_body(id: &str, channel_type: u8, extra: Value) -> Value {
 fn whitelist_only_user_rejects_non_contacts() {
     let w = World::start();
     w.post_ok("/channel/whitelist_add", channel_body("bob", 1, json!({"uids": ["ann"]})));
-    assert_eq!(w.sendack_reason("eve", "bob", 1), 1, "the list alone bars nobody");
+    assert_eq!(w.sendack_reason("eve", "bob", 1), 1, "the allow list has no effect without whitelist_only");
     w.post_ok("/channel/info", channel_body("bob", 1, json!({"whitelist_only": 1, "allow_stranger": 1})));
     assert_eq!(w.get("/channel/info?channel_id=bob&channel_type=1")["whitelist_only"], json!(1));
     assert_eq!(["eve", "ann", "bob"].map(|from| w.sendack_reason(from, "bob", 1)), [13, 1, 1]);
@@ -34,7 +34,7 @@ fn check_option_enforces_sender_permissions() {
     w.post_ok("/channel/blacklist_add", channel_body("g", 2, json!({"uids": ["denied"]})));
     w.post_ok("/channel/info", channel_body("banned", 1, json!({"ban": 1})));
     w.post_ok("/channel/info", channel_body("muted", 1, json!({"send_ban": 1})));
-    let senders = ["ann", "", "stranger", "denied", "banned", "muted", "v___vstr"];
+    let senders = ["ann", "", "non_member", "denied", "banned", "muted", "v___vstr"];
     let reasons = |extra: Value| senders.map(|from| w.api_send(from, "g", 2, extra.clone())["reason"].clone());
     assert_eq!(reasons(json!({"check": true, "wait": 0})), [1, 1, 3, 4, 19, 25, 11]);
     assert_eq!(w.message_seqs("ann", "g", 2), [1, 2]);
@@ -51,7 +51,7 @@ fn check_option_enforces_sender_permissions() {
 fn message_with_audience_reaches_only_audience() {
     let w = World::start();
     w.create_group("g", &["ann", "bob"]);
-    // The text of an open stream dies with its leader.
+    // The text of an open stream is lost if its leader is killed.
     w.server.victim.suspend_kills();
     let [mut ann, mut bob, mut non_member] = ["ann", "bob", "cid"].map(|uid| w.connect(uid));
     w.api_send("", "g", 2, json!({"subscribers": ["cid", "ann", "ann"], "client_msg_no": "n", "is_stream": 1}));
@@ -60,7 +60,7 @@ fn message_with_audience_reaches_only_audience() {
         "payload": {"kind": "text", "delta": "secret"},
     });
     w.post("/message/event", channel_body("g", 2, delta));
-    // Events are found by the number of their message, which anybody can give to one of their own.
+    // Events are looked up by `client_msg_no`. Reusing it must not give another user access to them.
     w.api_send("bob", "g", 2, json!({"client_msg_no": "n", "is_stream": 1}));
     assert_eq!([&mut ann, &mut bob, &mut non_member].map(|client| client.recv_message().message_seq), [1, 2, 1]);
     let event = ann.conn.recv(TIMEOUT);
@@ -81,7 +81,8 @@ fn message_with_audience_reaches_only_audience() {
     assert_eq!((w.message_seqs(&uids[0], "g", 2), w.message_seqs(&uids[1_000], "g", 2)), (vec![2], vec![2, 3]));
 }
 
-/// Whether a delta of the message `no` in the group `g` is taken.
+/// Posts a text delta for the message `msg_no` in the group `g`. Returns `false` if the server rejects the delta
+/// because another message has the same `client_msg_no`.
 fn try_add_delta(w: &World, msg_no: &str, text: &str, mut event: Value) -> bool {
     let payload = json!({"kind": "text", "delta": text});
     merge_fields(
@@ -89,7 +90,7 @@ fn try_add_delta(w: &World, msg_no: &str, text: &str, mut event: Value) -> bool 
         json!({"client_msg_no": msg_no, "event_id": text, "event_type": "stream.delta", "payload": payload}),
     );
     let response = w.api.post("/message/event", &channel_body("g", 2, event));
-    assert!(response.status == 200 || response.body.contains("a client_msg_no of its own"), "{response:?}");
+    assert!(response.status == 200 || response.body.contains("a unique client_msg_no"), "{response:?}");
     response.status == 200
 }
 
@@ -101,7 +102,7 @@ fn can_read_text(w: &World, uid: &str, text: &str) -> bool {
 fn events_respect_audience_without_is_stream() {
     let w = World::start();
     w.create_group("g", &["ann", "eve"]);
-    // The text of an open stream dies with its leader.
+    // The text of an open stream is lost if its leader is killed.
     w.server.victim.suspend_kills();
     let [mut ann, mut eve] = ["ann", "eve"].map(|uid| w.connect(uid));
     w.api_send("bot", "g", 2, json!({"subscribers": ["ann"], "client_msg_no": "n", "wait": 0}));
@@ -122,7 +123,7 @@ fn events_go_to_first_message_with_same_client_msg_no() {
     let stream_fields =
         |msg_no, audience: &[&str]| json!({"subscribers": audience, "client_msg_no": msg_no, "is_stream": 1});
     for (msg_no, audience) in [("some", &["eve"][..]), ("all", &[])] {
-        // The text of an open stream dies with its leader.
+        // The text of an open stream is lost if its leader is killed.
         w.server.victim.suspend_kills();
         let first = w.api_send("bot", "g", 2, stream_fields(msg_no, audience))["message_id"].take();
         let second = w.api_send("other", "g", 2, stream_fields(msg_no, &["ann"]))["message_id"].take();
@@ -137,14 +138,14 @@ fn events_go_to_first_message_with_same_client_msg_no() {
         w.server.victim.kill();
     }
     w.server.victim.suspend_kills();
-    // What is not stored is no resend, so one sender can have two messages of one number.
+    // `no_persist` messages are not deduplicated, so one sender can have two messages with the same `client_msg_no`.
     let send_no_persist = |recipient| {
         w.api_send("bot", "g", 2, json!({"subscribers": [recipient], "client_msg_no": "twice", "no_persist": 1}))
     };
     let selectors = ["eve", "ann"]
         .map(|recipient| json!({"from_uid": "bot", "message_id": send_no_persist(recipient)["message_id"]}));
     assert_eq!(selectors.map(|selector| try_add_delta(&w, "twice", "x", selector)), [true, false]);
-    // The first has no session, as a client's has none.
+    // Here the first message has no stream session, like any message that a client sends.
     w.api_send("eve", "g", 2, json!({"client_msg_no": "plain"}));
     assert!(try_add_delta(&w, "plain", "x", json!({"from_uid": "eve"})));
     w.api_send("bot", "g", 2, stream_fields("plain", &["ann"]));
@@ -152,7 +153,8 @@ fn events_go_to_first_message_with_same_client_msg_no() {
     assert!(!can_read_text(&w, "eve", "secret"));
 }
 
-/// What docs/operations/security.md warns of, and what docs/guide/messenger.md says of Clara.
+/// Covers the warning about reads in docs/operations/security.md, and the example of a removed member (Clara) in
+/// docs/guide/messenger.md.
 #[test]
 fn reads_and_cursor_updates_do_not_require_membership() {
     let w = World::start();
@@ -185,7 +187,7 @@ fn hidden_message_is_excluded_from_pages_and_unread_count() {
     }
     w.server.kill9();
     let output = Command::new(wukong_tests::server_binary()).arg("check-data").arg(w.server.data_dir()).output();
-    let output = output.expect("it runs");
+    let output = output.expect("failed to run check-data");
     assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains("audience rows"), "{output:?}");
     w.server.launch();
     w.api = w.server.api();

@@ -1,39 +1,43 @@
-//! The defects of the reference's semantics that are not to be repeated (semantics 13): what would fail should one be.
+//! The defects in upstream's message processing (semantics 13), each with the tests that would detect it in this
+//! server.
+//!
+//! The module `document` renders this table into docs/reference/compatibility.md, so its text is Markdown.
 
-/// Of what kind the evidence is.
+/// How the tests cover a defect.
 #[derive(Clone, Copy)]
 pub enum Coverage {
-    /// Separated by blanks, as in the other tables: each would fail.
+    /// Each of the cited tests would detect the defect. The format is that of `CompatEntry::evidence`.
     CoveredBy(&'static str),
-    /// Kept on purpose; shown by.
+    /// This server keeps upstream's behavior on purpose. Holds the reason and the tests for that behavior.
     SameAsUpstream(&'static str, &'static str),
-    /// It cannot be shown, or not yet.
+    /// No test covers the defect. Holds the reason.
     NotCovered(&'static str),
 }
 
 use Coverage::{CoveredBy, NotCovered, SameAsUpstream};
 
-const NO_TAGS_REASON: &str = "receivers are read from the members' rows, there are no tags";
+const NO_TAGS_REASON: &str = "this server has no tags and reads recipients directly from the member list";
 
+/// The number, description and coverage of each defect.
 pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         1,
-        "events of one user reordered",
+        "A user's events are reordered.",
         CoveredBy("sim/check/src/oracle/sendacks.rs sim/check/src/oracle/recv_order.rs"),
     ),
     (
         2,
-        "two drains of one key overlap",
+        "Two workers process the same queue at the same time.",
         CoveredBy("sim/check/src/oracle/recv_order.rs sim/check/src/oracle/log_integrity.rs"),
     ),
     (
         3,
-        "a dequeued batch is lost",
+        "A batch of events is lost after it is dequeued.",
         CoveredBy("sim/check/src/oracle/sendacks.rs mutant:PushDroppedWithoutCredit mutant:SendackDroppedOnPark"),
     ),
     (
         4,
-        "load could use up the memory",
+        "High load exhausts the memory.",
         CoveredBy(
             "tests/scenarios/sends_beyond_credit_do_not_deadlock.scn \
              core/tests/core/chat.rs::burst_exceeding_credit_is_acked_and_delivered",
@@ -41,72 +45,81 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         5,
-        "leader unknown: dropped without reply",
+        "Events are dropped without a response while there is no leader.",
         CoveredBy(
-            "sim/check/src/oracle/sendacks.rs core/tests/core/edge_cases.rs::channel_of_stopped_slot_rejects_sends_and_is_evicted",
+            "sim/check/src/oracle/sendacks.rs \
+             core/tests/core/edge_cases.rs::channel_of_stopped_slot_rejects_sends_and_is_evicted",
         ),
     ),
-    (6, "order of pushes per channel not kept", CoveredBy("sim/check/src/oracle/recv_order.rs")),
-    (7, "linear lists per uid and channel", NotCovered("a matter of speed: the load generator measures it")),
+    (6, "The pushes of a channel are reordered.", CoveredBy("sim/check/src/oracle/recv_order.rs")),
+    (
+        7,
+        "Linear lists per user and channel slow the server down.",
+        NotCovered("this affects only performance, which the load generator measures"),
+    ),
     (
         8,
-        "forwarding is fire and forget",
+        "Data that is forwarded between nodes is lost silently.",
         CoveredBy(
             "core/tests/core/cluster/send_forwarding.rs::unacked_sends_are_stored_once_and_in_order_after_leader_crash",
         ),
     ),
     (
         9,
-        "no CONNACK on authentication failure",
+        "A client that fails authentication gets no CONNACK.",
         CoveredBy("sim/check/src/oracle/login.rs users::token_authenticates_only_its_device_flag"),
     ),
-    (10, "a login could end the process", CoveredBy("tests/e2e/vectors/mod.rs::malformed_input_has_specified_outcome")),
+    (10, "A login crashes the process.", CoveredBy("tests/e2e/vectors/mod.rs::malformed_input_has_specified_outcome")),
     (
         11,
-        "a connection could close right after its login",
+        "A client that sends immediately after logging in loses its connection.",
         CoveredBy("tests/e2e/vectors/mod.rs::send_before_connack_is_stored_once_when_resent"),
     ),
     (
         12,
-        "presence lost on leader change",
+        "The online state of users is lost when the leader changes.",
         CoveredBy("core/tests/core/cluster/presence.rs::connection_and_pending_login_survive_leader_crash"),
     ),
     (
         13,
-        "no offline status line for users of slot 0",
+        "The online status webhook does not report when a user in slot 0 goes offline.",
         CoveredBy("tests/e2e/hooks/payloads.rs::online_status_reports_each_connect_and_disconnect"),
     ),
     (
         14,
-        "keys of connections are known in more places than needed",
+        "Session keys are sent to components that do not need them.",
         NotCovered(
-            "keys never leave the shard of the connection; recordings seal them: \
-             core/tests/core/flight.rs::secrets_are_encrypted_in_recording",
+            "session keys never leave the connection's shard, and flight recordings encrypt them (see \
+             `core/tests/core/flight.rs::secrets_are_encrypted_in_recording`)",
         ),
     ),
     (
         15,
-        "rules for visitors and connections did not hold",
+        "Visitor restrictions are not always enforced, and connections have no limits.",
         CoveredBy(
-            "channels::visitor_can_send_only_to_own_channel core/src/conn/address.rs::unauthenticated_conns_are_limited_and_released",
+            "channels::visitor_can_send_only_to_own_channel \
+             core/src/conn/address.rs::unauthenticated_conns_are_limited_and_released",
         ),
     ),
-    (16, "tokens are logged", CoveredBy("users::tokens_are_never_logged")),
+    (16, "Tokens are written to the log.", CoveredBy("users::tokens_are_never_logged")),
     (
         17,
-        "no deduplication",
+        "A resent message is stored again.",
         CoveredBy(
-            "sim/check/src/oracle/deduplication.rs messages::send_returns_outcome_and_deduplicates mutant:DedupTailNotRebuilt mutant:DedupCacheMissTreatedAsNew",
+            "sim/check/src/oracle/deduplication.rs \
+             messages::send_returns_outcome_and_deduplicates \
+             mutant:DedupTailNotRebuilt \
+             mutant:DedupCacheMissTreatedAsNew",
         ),
     ),
     (
         18,
-        "person id not commutative",
+        "The id of a person channel depends on the order of the two uids.",
         CoveredBy("core/base/src/ids/channel.rs::compose_is_symmetric_and_split_reverses_it"),
     ),
     (
         19,
-        "agent replies land elsewhere",
+        "An agent's replies go to a different channel.",
         CoveredBy(
             "channels::user_and_agent_share_one_channel \
              core/base/src/ids/channel.rs::each_channel_type_maps_to_stored_key",
@@ -114,149 +127,192 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         20,
-        "channels of the server's own were not protected",
+        "Clients can send to reserved internal channels.",
         CoveredBy(
-            "messages::client_command_is_stored_in_command_log \
-             core/base/src/ids/channel.rs::reserved_ids_are_rejected",
+            "messages::client_command_is_stored_in_command_log core/base/src/ids/channel.rs::reserved_ids_are_rejected",
         ),
     ),
-    (21, "syncOnce of sockets is not a command", CoveredBy("messages::client_command_is_stored_in_command_log")),
+    (
+        21,
+        "A client's `syncOnce` message is stored as a chat message instead of a command.",
+        CoveredBy("messages::client_command_is_stored_in_command_log"),
+    ),
     (
         22,
-        "ban and disband did not always hold",
+        "`ban` and `disband` are not always enforced.",
         CoveredBy("channels::ban_and_disband_also_block_commands messages::ban_and_disband_also_block_api_sends"),
     ),
     (
         23,
-        "some settings of channels have no effect",
+        "Some settings are stored but have no effect.",
         CoveredBy(
-            "messages::expired_message_is_not_returned channels::channel_update_resets_omitted_flags channels::user_allow_list_is_enforced_when_enabled",
+            "messages::expired_message_is_not_returned \
+             channels::channel_update_resets_omitted_flags \
+             channels::user_allow_list_is_enforced_when_enabled",
         ),
     ),
     (
         24,
-        "a late commit is never distributed",
+        "A message that is committed late is never delivered.",
         CoveredBy("sim/check/src/oracle/delivery.rs sim/check/src/oracle/durability.rs"),
     ),
     (
         25,
-        "a crash between commit and distribution loses pushes",
+        "A crash between commit and delivery loses pushes.",
         CoveredBy("sim/check/src/oracle/delivery.rs mutant:DistributedOnSend"),
     ),
-    (26, "the API says yes before it knows", CoveredBy("messages::ban_and_disband_also_block_api_sends")),
-    (27, "status and reason codes overlap", NotCovered("they are different types, which do not convert")),
+    (
+        26,
+        "The API reports success before the outcome is known.",
+        CoveredBy("messages::ban_and_disband_also_block_api_sends"),
+    ),
+    (
+        27,
+        "Internal status codes are confused with reason codes.",
+        NotCovered("the two are separate types with no conversion between them"),
+    ),
     (
         28,
-        "timestamps differ between storage and RECV",
+        "A message has different timestamps in storage and in RECV.",
         CoveredBy("messages::client_and_api_sends_share_one_log sim/check/src/oracle/frame_contents.rs"),
     ),
     (
         29,
-        "log index cut to 32 bits",
+        "The log index is truncated to 32 bits, so seqs repeat.",
         NotCovered(
-            "a log of 4 billion messages is not made in a test; the seq is a u64 throughout, and refused where the wire has 32 bits",
+            "a test would need 4 billion messages. Seqs are 64-bit throughout, and a seq that does not fit a 32-bit \
+             protocol field is rejected",
         ),
     ),
     (
         30,
-        "added members miss messages, removed ones get them",
+        "New members miss messages, and removed members still receive them.",
         CoveredBy(
             "channels::membership_change_applies_to_next_message channels::removed_member_cannot_send_or_receive",
         ),
     ),
-    (31, "tag missing at a receiver", NotCovered(NO_TAGS_REASON)),
+    (
+        31,
+        "A node that lacks a channel's tag (its cached recipient list) drops the message.",
+        NotCovered(NO_TAGS_REASON),
+    ),
     (
         32,
-        "a message could reach nobody",
+        "A message reaches no recipient.",
         CoveredBy("core/tests/core/cluster/push.rs::stalled_node_blocks_no_other_slot_and_its_slots_catch_up_from_log"),
     ),
     (
         33,
-        "receivers of temporary channels are volatile",
+        "The recipients of a temporary channel are kept only in memory.",
         CoveredBy("messages::command_to_subscriber_list_is_delivered_and_survives_crash"),
     ),
     (
         34,
-        "the retry heap loses its order",
+        "The retry queue loses its order, so retries are late.",
         CoveredBy(
             "sim/check/src/oracle/recv_retry.rs \
-             core/tests/core/chat.rs::recv_is_retried_until_acked mutant:RecvackIgnored",
+             core/tests/core/chat.rs::recv_is_retried_until_acked \
+             mutant:RecvackIgnored",
         ),
     ),
     (
         35,
-        "empty channel_id for system messages",
+        "The RECV of a system message has an empty `channel_id`.",
         CoveredBy("messages::system_sender_is_shown_with_empty_from_uid sim/check/src/oracle/frame_contents.rs"),
     ),
-    (36, "command cursor proposed in the wrong slot", CoveredBy("messages::only_master_device_recvack_acks_command")),
+    (
+        36,
+        "The command cursor is stored in the wrong slot, so acknowledged commands are returned again.",
+        CoveredBy("messages::only_master_device_recvack_acks_command"),
+    ),
     (
         37,
-        "truncated gzip of to_uids",
+        "The compressed recipient list of `msg.offline` is truncated.",
         CoveredBy("tests/e2e/hooks/payloads.rs::compressed_offline_list_contains_all_recipients"),
     ),
     (
         38,
-        "memory could grow for ever",
-        NotCovered("no line is collected while the webhook is off, and those of a user have a limit"),
+        "Memory usage grows without limit.",
+        NotCovered("online status events are limited per user, and are not collected while the webhook is disabled"),
     ),
     (
         39,
-        "lists of receivers could be read while they change",
-        NotCovered("nothing is shared: shards own what they use, and the compiler says so"),
+        "A recipient list is read while another thread changes it.",
+        NotCovered("each shard owns its data, and the compiler rules out data races"),
     ),
-    (40, "a flush removes rows not yet flushed", CoveredBy("sim/check/src/oracle/conversation_sync.rs")),
+    (
+        40,
+        "A flush discards conversations that have not been written yet.",
+        CoveredBy("sim/check/src/oracle/conversation_sync.rs"),
+    ),
     (
         41,
-        "rows of the first message lost in a crash",
+        "A crash loses the conversations that a channel's first message created.",
         CoveredBy("sim/check/src/oracle/conversation_sync.rs conversations::conversations_and_cursors_survive_crash"),
     ),
     (
         42,
-        "an upsert lowers the read position",
+        "Updating a conversation moves the read position backward.",
         CoveredBy("channels::new_member_has_no_unread_and_readded_member_keeps_unread"),
     ),
     (
         43,
-        "last seq for newcomers from a node without the log",
+        "A new member's read position comes from a node that does not have the channel's log.",
         CoveredBy("channels::new_member_has_no_unread_and_readded_member_keeps_unread"),
     ),
-    (44, "setUnread underflows", CoveredBy("conversations::set_unread_on_empty_channel_has_no_effect")),
-    (45, "a cut command sync skips commands", CoveredBy("messages::command_sync_with_limit_skips_no_command")),
-    (46, "the client's seq is never found for people", CoveredBy("conversations::sync_applies_last_seqs_and_filters")),
-    (47, "deleted boundary off by one", CoveredBy("conversations::deleted_conversation_reappears_with_next_message")),
-    (48, "one failing node fails the sync", CoveredBy(super::api_table::ANY_NODE_TEST)),
-    (49, "paging before filtering", CoveredBy("conversations::sync_paginates_after_filtering")),
+    (44, "`setUnread` underflows.", CoveredBy("conversations::set_unread_on_empty_channel_has_no_effect")),
+    (45, "A truncated command sync skips commands.", CoveredBy("messages::command_sync_with_limit_skips_no_command")),
+    (
+        46,
+        "`last_msg_seqs` is ignored for person channels.",
+        CoveredBy("conversations::sync_applies_last_seqs_and_filters"),
+    ),
+    (
+        47,
+        "A deleted conversation shows its last old message again.",
+        CoveredBy("conversations::deleted_conversation_reappears_with_next_message"),
+    ),
+    (48, "One failed node makes conversation sync fail.", CoveredBy(super::api_table::ANY_NODE_TEST)),
+    (
+        49,
+        "Conversations are paginated before they are filtered, so pages are too short.",
+        CoveredBy("conversations::sync_paginates_after_filtering"),
+    ),
     (
         50,
-        "downward windows unclamped",
+        "Reading downward from a seq above the newest message returns too few messages.",
         CoveredBy("messages::messagesync_clamps_start_to_last_seq sim/check/src/oracle/message_sync.rs"),
     ),
-    (51, "the first message loses its header", CoveredBy("messages::message_fields_match_upstream")),
+    (51, "The first message of a range loses its header bits.", CoveredBy("messages::message_fields_match_upstream")),
     (
         52,
-        "channel_id relative to the sender",
+        "The `channel_id` of a person message depends on the sender, not on the reader.",
         SameAsUpstream(
-            "back ends expect it",
+            "backends depend on it",
             "messages::message_fields_match_upstream messages::person_channel_command_id_matches_upstream",
         ),
     ),
     (
         53,
-        "private events filtered after the limit",
+        "Private events are filtered after the limit is applied, so pages are too short.",
         CoveredBy(
             "events::eventsync_returns_lanes_with_filters_and_pagination \
              core/tests/core/events.rs::private_events_are_filtered_before_page_limit",
         ),
     ),
-    (54, "two names could count as one", NotCovered("rows are keyed by the whole id (docs/internals/storage.md)")),
+    (
+        54,
+        "Two different ids map to the same storage key.",
+        NotCovered("keys contain the full id (see [Storage](../internals/storage.md))"),
+    ),
     (
         55,
-        "apply reorders commands and reads clocks",
+        "Replicas diverge, because applying the log reorders commands and reads the clock.",
         CoveredBy("core/tests/core/flight.rs::replay_reproduces_recorded_outputs"),
     ),
     (
         56,
-        "deletes run before sets",
+        "The deletes of a write batch run before its puts, regardless of their order.",
         CoveredBy(
             "core/store/src/batch.rs::batch_iterates_writes_in_insertion_order \
              runtime/storage/src/tests/model.rs::random_writes_and_reads_match_in_memory_model",
@@ -264,52 +320,66 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     ),
     (
         57,
-        "truncation leaves indexes",
+        "Truncating a log leaves its index rows behind.",
         CoveredBy("mutant:TruncateKeepsDedupRows tests/scenarios/cluster/mutants/TruncateKeepsDedupRows.scn"),
     ),
     (
         58,
-        "deleting a channel's messages deletes nothing",
+        "Deleting a channel's messages has no effect.",
         CoveredBy("core/tests/core/deletion.rs::deleted_channel_has_no_rows_and_restarts_at_seq_1"),
     ),
-    (59, "unused index entries, debug output", NotCovered("nothing that a test could see")),
-    (60, "an index key repeats a byte", NotCovered("the layout is our own (docs/internals/storage.md)")),
+    (
+        59,
+        "The server writes unused index rows and debug output.",
+        NotCovered("this has no effect that a test could observe"),
+    ),
+    (
+        60,
+        "An index key is malformed: it repeats a byte.",
+        NotCovered("this server has its own key layout (see [Storage](../internals/storage.md))"),
+    ),
     (
         61,
-        "plugin priority",
+        "Plugins are not called in priority order.",
         CoveredBy("tests/external/plugins/mod.rs::send_hooks_run_by_priority_and_stop_at_first_rejection"),
     ),
     (
         62,
-        "durable queue acknowledged early",
+        "The webhook queue is acknowledged too early, so a crash loses calls.",
         CoveredBy("tests/e2e/hooks/failures.rs::pending_events_survive_crash_and_shutdown"),
     ),
     (
         63,
-        "a crashed plugin stays offline",
+        "A crashed plugin is not restarted.",
         CoveredBy("tests/external/plugins/lifecycle.rs::crashed_plugin_fails_only_one_message"),
     ),
     (
         64,
-        "msg.offline has no retry",
+        "A failed `msg.offline` call is not retried.",
         CoveredBy("tests/e2e/hooks/failures.rs::events_arrive_in_order_after_backend_recovers"),
     ),
     (
         65,
-        "texts of different messages could be mixed up",
+        "The text of a stream is lost or mixed up with that of another message.",
         CoveredBy(
-            "events::stream_session_is_found_from_any_shard sim/check/src/oracle/stream_events.rs mutant:LostLaneStoredAsEmpty",
+            "events::stream_session_is_found_from_any_shard \
+             sim/check/src/oracle/stream_events.rs \
+             mutant:LostLaneStoredAsEmpty",
         ),
     ),
     (
         66,
-        "reads of uncommitted entries",
+        "Reads return uncommitted messages.",
         CoveredBy("sim/check/src/oracle/message_sync.rs sim/check/src/oracle/durability.rs mutant:ReadUnconfirmed"),
     ),
     (
         67,
-        "applied index includes the uncommitted tail",
+        "After a restart, uncommitted entries are treated as committed.",
         CoveredBy("mutant:LogEndTreatedAsDurable mutant:SeqReusedAfterRestart"),
     ),
-    (68, "truncation to zero refused", CoveredBy("core/raft/src/log.rs::truncate_keeps_common_prefix")),
+    (
+        68,
+        "A log cannot be truncated to empty, so a replica cannot repair itself.",
+        CoveredBy("core/raft/src/log.rs::truncate_keeps_common_prefix"),
+    ),
 ];

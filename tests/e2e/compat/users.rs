@@ -1,4 +1,4 @@
-//! Users, devices, system accounts (http-api 8).
+//! Tests for the user routes (http-api 8): tokens, devices, online status and system accounts.
 
 use super::world::World;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ fn login_refusal_reason(w: &World, login: &Login) -> u8 {
     w.server.victim.step();
     match Connection::connect(&w.server.tcp(), login) {
         Err(ConnectError::Refused(reason)) => reason.0,
-        other => panic!("not refused: {:?}", other.map(|_| ())),
+        other => panic!("expected a rejected login, got {:?}", other.map(|_| ())),
     }
 }
 
@@ -36,7 +36,7 @@ fn token_authenticates_only_its_device_flag() {
     );
     w.post_ok("/user/token", json!({"uid": "ann", "token": "t2", "device_flag": 1}));
     drop(w.login(&device_login("ann", 1, "t2")));
-    assert_eq!(login_refusal_reason(&w, &device_login("ann", 1, "t1")), 2, "one token per device flag");
+    assert_eq!(login_refusal_reason(&w, &device_login("ann", 1, "t1")), 2, "the new token replaces the old one");
     for uid in ["", "a@b", "a#b", "a&b", "____system"] {
         w.post_err("/user/token", json!({"uid": uid, "token": "t"}));
     }
@@ -97,15 +97,15 @@ fn device_quit_kicks_device_and_revokes_token() {
     assert_eq!(web.expect_disconnect(), 12);
     web.expect_closed(TIMEOUT);
     app.expect_no_event();
-    assert_eq!(login_refusal_reason(&w, &device_login("ann", 1, "t")), 2, "its token is gone");
+    assert_eq!(login_refusal_reason(&w, &device_login("ann", 1, "t")), 2, "the token is revoked");
     w.post_ok("/user/device_quit", json!({"uid": "ann", "device_flag": -1}));
     assert_eq!((app.expect_disconnect(), pc.expect_disconnect()), (12, 12));
-    // An app's own flag goes with the others.
+    // The flag -1 also covers application-defined device flags.
     w.post_ok("/user/token", json!({"uid": "ann", "token": "t", "device_flag": 3}));
     let mut custom_device = w.login(&device_login("ann", 3, "t"));
     w.post_ok("/user/device_quit", json!({"uid": "ann", "device_flag": -1}));
     assert_eq!((custom_device.expect_disconnect(), login_refusal_reason(&w, &device_login("ann", 3, "t"))), (12, 2));
-    for unknown_uid in ["nobody", "", "a@b"] {
+    for unknown_uid in ["unknown", "", "a@b"] {
         w.post_ok("/user/device_quit", json!({"uid": unknown_uid, "device_flag": -1}));
     }
     w.post_ok("/user/device_quit", json!({"uid": "ann", "device_flag": 1}));
@@ -134,8 +134,8 @@ fn device_quit_kicks_device_without_token() {
 fn onlinestatus_returns_one_entry_per_connection() {
     let w = World::start();
     let status = |uids: Value| w.post("/user/onlinestatus", uids);
-    assert_eq!(status(json!(["ann", "bob"])), json!([]), "never null");
-    assert_eq!(status(json!([])), json!({"status": 200}), "an object, as ever");
+    assert_eq!(status(json!(["ann", "bob"])), json!([]), "an empty result is [], not null");
+    assert_eq!(status(json!([])), json!({"status": 200}), "empty input returns an object, as in upstream");
     let clients = [
         w.login(&device_login("ann", 0, "")),
         w.login(&device_login("ann", 1, "")),
@@ -144,17 +144,17 @@ fn onlinestatus_returns_one_entry_per_connection() {
     let list = status(json!(["ann", "bob", "cid"]));
     let mut rows: Vec<(&str, u64, u64)> = list
         .as_array()
-        .expect("a list")
+        .expect("expected a JSON array")
         .iter()
         .map(|r| {
             let number = |name: &str| r[name].as_u64().unwrap_or_else(|| panic!("no {name} in {r}"));
-            (r["uid"].as_str().expect("a uid"), number("device_flag"), number("online"))
+            (r["uid"].as_str().expect("uid is a string"), number("device_flag"), number("online"))
         })
         .collect();
     rows.sort();
     assert_eq!(rows, [("ann", 0, 1), ("ann", 1, 1), ("bob", 2, 1)]);
     drop(clients);
-    wukong_tests::support::wait_for("everybody to be offline", TIMEOUT, || {
+    wukong_tests::support::wait_for("all users to be offline", TIMEOUT, || {
         (status(json!(["ann", "bob"])) == json!([])).then_some(())
     });
     w.post_err("/user/onlinestatus", json!({"uids": ["ann"]}));
@@ -165,12 +165,13 @@ fn onlinestatus_returns_one_entry_per_connection() {
 fn system_uids_bypass_permission_checks() {
     let w = World::start();
     w.create_group("g", &["ann"]);
-    assert_eq!(w.get("/user/systemuids"), json!([]), "never null");
+    assert_eq!(w.get("/user/systemuids"), json!([]), "an empty result is [], not null");
     w.post_ok("/channel/blacklist_add", json!({"channel_id": "bob", "channel_type": 1, "uids": ["sys"]}));
     assert_eq!((w.sendack_reason("sys", "g", 2), w.sendack_reason("sys", "bob", 1)), (3, 4));
     w.post_ok("/user/systemuids_add", json!({"uids": ["sys", "root"]}));
     assert_eq!((w.sendack_reason("sys", "g", 2), w.sendack_reason("sys", "bob", 1)), (1, 1));
-    let mut list: Vec<String> = w.get("/user/systemuids").as_array().expect("a list").iter().map(json_string).collect();
+    let mut list: Vec<String> =
+        w.get("/user/systemuids").as_array().expect("expected a JSON array").iter().map(json_string).collect();
     list.sort();
     assert_eq!(list, ["root", "sys"]);
     w.post_ok("/user/systemuids_remove", json!({"uids": ["sys"]}));
@@ -187,5 +188,5 @@ fn system_uids_bypass_permission_checks() {
 }
 
 fn json_string(value: &Value) -> String {
-    value.as_str().expect("a text").to_owned()
+    value.as_str().expect("expected a JSON string").to_owned()
 }

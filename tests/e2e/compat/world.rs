@@ -1,4 +1,4 @@
-//! A server of one's own, and short words for what is said to it.
+//! The test fixture for the compatibility tests: a dedicated server, helpers for its HTTP API, and a test client.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,65 +11,70 @@ use wukong_client::{Event, Login, OutgoingMessage, sys};
 use wukong_proto::{Flags, Recv, Text};
 use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT, Victim, wait_for};
 
-/// How long is waited for something that must not come.
+/// Time to wait before concluding that no event arrives.
 const SILENCE_WINDOW: Duration = Duration::from_millis(400);
 
+/// A running server and a client for its HTTP API.
 pub struct World {
     pub server: Server,
     pub api: Api,
 }
 
 impl World {
+    /// Starts a server with the default options.
     pub fn start() -> World {
         World::start_with(Options::default())
     }
 
+    /// Starts a server with `options`.
     pub fn start_with(options: Options) -> World {
         World::new(Server::service, options)
     }
 
-    /// For a test that kills the server itself.
+    /// Starts a server that the test itself kills or restarts.
     pub fn start_for_crash_test() -> World {
         World::new(Server::service_to_kill, Options::default())
     }
 
     fn new(start_server: fn(Options) -> Server, options: Options) -> World {
-        // More than one shard, so that users and channels of one test lie apart.
+        // Use several shards so that the users and channels of a test are spread across shards.
         let server = start_server(options.env("WK_SHARDS", "3"));
         let api = server.api();
         World { server, api }
     }
 
-    /// A write: `{"status":200}` and nothing else.
+    /// Posts `body` and asserts that the response is exactly `{"status":200}`.
     pub fn post_ok(&self, path: &str, body: Value) {
         let response = self.api.post(path, &body);
         assert_eq!((response.status, response.json()), (200, json!({"status": 200})), "{path} {body}");
     }
 
-    /// A failure: 400 with the envelope.
+    /// Posts `body` and asserts that the response is HTTP 400 with the error envelope.
     pub fn post_err(&self, path: &str, body: Value) {
         assert_failed(&self.api.post(path, &body));
     }
 
-    /// A read: the value itself.
+    /// Posts `body`, asserts HTTP 200 and returns the JSON response.
     pub fn post(&self, path: &str, body: Value) -> Value {
         let response = self.api.post(path, &body);
         assert_eq!(response.status, 200, "{path} {body}: {response:?}");
         response.json()
     }
 
+    /// Gets `path`, asserts HTTP 200 and returns the JSON response.
     pub fn get(&self, path: &str) -> Value {
         let response = self.api.get(path);
         assert_eq!(response.status, 200, "{path}: {response:?}");
         response.json()
     }
 
-    /// A group with these members.
+    /// Creates a group (channel type 2) with the given members.
     pub fn create_group(&self, id: &str, members: &[&str]) {
         self.post_ok("/channel", json!({"channel_id": id, "channel_type": 2, "subscribers": members}));
     }
 
-    /// POST /message/send, and the `data` of its answer.
+    /// Sends the default payload with `POST /message/send` and returns the `data` field of the response. The fields of
+    /// `extra` override those of the request.
     pub fn api_send(&self, from: &str, channel_id: &str, channel_type: u8, extra: Value) -> Value {
         let mut body = json!({
             "from_uid": from, "channel_id": channel_id, "channel_type": channel_type, "payload": base64(b"hi"),
@@ -81,7 +86,7 @@ impl World {
         response["data"].clone()
     }
 
-    /// Sends `count` texts and checks that each was stored.
+    /// Sends `count` messages through the API and asserts that each one succeeds.
     pub fn api_send_many(&self, from: &str, channel_id: &str, channel_type: u8, count: u64) {
         for _ in 0..count {
             let sent = self.api_send(from, channel_id, channel_type, json!({}));
@@ -89,84 +94,92 @@ impl World {
         }
     }
 
+    /// Connects a client for `uid` with the default login.
     pub fn connect(&self, uid: &str) -> TestClient {
         self.login(&Login::new(uid))
     }
 
+    /// Connects a client with `login`. Panics if the login fails.
     pub fn login(&self, login: &Login) -> TestClient {
         self.server.victim.step();
         let conn = Connection::connect(&self.server.tcp(), login).unwrap_or_else(|e| panic!("{}: {e}", login.uid));
         TestClient { conn, client_seq: 0, victim: self.server.victim.clone(), received_ids: HashSet::new() }
     }
 
-    /// The reason code of a SEND by `from` on a fresh connection.
+    /// Sends one message as `from` on a new connection and returns the reason code of the SENDACK.
     pub fn sendack_reason(&self, from: &str, channel_id: &str, channel_type: u8) -> u8 {
         self.connect(from).send(channel_id, channel_type, Flags::RED_DOT).0
     }
 
-    /// The seqs of a whole channel.
+    /// Returns the seqs of the messages that `login_uid` can read in a channel, up to 1,000.
     pub fn message_seqs(&self, login_uid: &str, channel_id: &str, channel_type: u8) -> Vec<u64> {
         let body =
             json!({"login_uid": login_uid, "channel_id": channel_id, "channel_type": channel_type, "limit": 1000});
         pluck_u64(&self.post("/channel/messagesync", body)["messages"], "message_seq")
     }
 
-    /// The rows of /conversation/sync.
+    /// Returns the conversations of `uid` from `/conversation/sync`. The fields of `extra` override those of the
+    /// request.
     pub fn sync_conversations(&self, uid: &str, extra: Value) -> Vec<Value> {
         let mut body = json!({"uid": uid, "msg_count": 10});
         merge_fields(&mut body, extra);
-        self.post("/conversation/sync", body).as_array().expect("a bare list").clone()
+        self.post("/conversation/sync", body).as_array().expect("the response is a JSON array").clone()
     }
 
     /// Waits until `uid` has no conversation with this channel.
     pub fn wait_for_no_conversation(&self, uid: &str, channel_id: &str) {
-        wait_for("the end of a conversation", TIMEOUT, || {
+        wait_for("the conversation to be removed", TIMEOUT, || {
             let rows = self.sync_conversations(uid, json!({}));
             rows.iter().all(|row| row["channel_id"] != json!(channel_id)).then_some(())
         });
     }
 
-    /// Waits until a conversation of `uid` is as `wanted` says.
+    /// Waits until the conversation of `uid` with `channel_id` satisfies `predicate`, and returns the conversation.
     pub fn wait_for_conversation(&self, uid: &str, channel_id: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let mut last_rows = Vec::new();
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            wait_for("a conversation", TIMEOUT, || {
+            wait_for("a matching conversation", TIMEOUT, || {
                 last_rows = self.sync_conversations(uid, json!({}));
                 last_rows.iter().find(|row| row["channel_id"] == json!(channel_id) && predicate(row)).cloned()
             })
         }));
-        found.unwrap_or_else(|_| panic!("no such conversation of {uid} with {channel_id} in {last_rows:?}"))
+        found.unwrap_or_else(|_| panic!("{uid} has no matching conversation with {channel_id} in {last_rows:?}"))
     }
 }
 
-/// A client that remembers its client seq.
+/// A logged-in TCP client that numbers its SENDs and acknowledges the messages that it receives.
 pub struct TestClient {
     pub conn: Connection,
     client_seq: u32,
     victim: Victim,
+    /// Ids of the messages received so far. Only filled in test modes that kill a node.
     received_ids: HashSet<i64>,
 }
 
 impl TestClient {
-    /// Where leaders die, a message may come again if it is marked so (semantics 5.9.4).
+    /// Returns the next event, or `None` on timeout.
+    ///
+    /// If the test mode kills nodes, a new leader may redeliver a message with the DUP flag (semantics 5.9.4). Such
+    /// duplicates are acknowledged and skipped.
     fn next_event(&mut self, timeout: Duration) -> Result<Option<Event>, String> {
         loop {
             match self.conn.recv(timeout).map_err(|e| e.to_string())? {
                 Some(Event::Recv(recv))
                     if self.victim.exists() && !self.received_ids.insert(recv.message_id) && recv.flags.dup() =>
                 {
-                    self.conn.recv_ack(&recv).expect("acknowledged");
+                    self.conn.recv_ack(&recv).expect("failed to send RECVACK");
                 }
                 other => return Ok(other),
             }
         }
     }
 
-    /// Reason, message id, seq.
+    /// Sends a message with a new `client_msg_no`. Returns the reason code, message id and seq of the SENDACK.
     pub fn send(&mut self, channel_id: &str, channel_type: u8, flags: Flags) -> (u8, i64, u64) {
         self.send_with_msg_no(&sys::new_msg_no(), channel_id, channel_type, flags)
     }
 
+    /// Sends a message with the given `client_msg_no`. Returns the reason code, message id and seq of the SENDACK.
     pub fn send_with_msg_no(
         &mut self,
         msg_no: &str,
@@ -184,49 +197,49 @@ impl TestClient {
             flags,
             payload: b"hi",
         };
-        self.conn.write(&message).expect("sent");
+        self.conn.write(&message).expect("failed to write SEND");
         loop {
             match self.next_event(TIMEOUT) {
                 Ok(Some(Event::SendAck(ack))) if ack.client_seq == self.client_seq => {
                     return (ack.reason.0, ack.message_id, ack.message_seq);
                 }
-                Ok(Some(Event::Recv(recv))) => self.conn.recv_ack(&recv).expect("acknowledged"),
-                other => panic!("no SENDACK: {other:?}"),
+                Ok(Some(Event::Recv(recv))) => self.conn.recv_ack(&recv).expect("failed to send RECVACK"),
+                other => panic!("expected SENDACK, got {other:?}"),
             }
         }
     }
 
-    /// The next message, acknowledged.
+    /// Receives the next message and acknowledges it.
     pub fn recv_message(&mut self) -> Recv {
         match self.next_event(TIMEOUT) {
             Ok(Some(Event::Recv(recv))) => {
-                self.conn.recv_ack(&recv).expect("acknowledged");
+                self.conn.recv_ack(&recv).expect("failed to send RECVACK");
                 recv
             }
-            other => panic!("no RECV: {other:?}"),
+            other => panic!("expected RECV, got {other:?}"),
         }
     }
 
-    /// Nothing comes.
+    /// Asserts that no event arrives within `SILENCE_WINDOW`.
     pub fn expect_no_event(&mut self) {
         match self.next_event(SILENCE_WINDOW) {
             Ok(None) => {}
-            other => panic!("something came: {other:?}"),
+            other => panic!("expected no event, got {other:?}"),
         }
     }
 
-    /// The reason of the DISCONNECT that comes.
+    /// Asserts that the next event is a DISCONNECT and returns its reason code.
     pub fn expect_disconnect(&mut self) -> u8 {
         match self.next_event(TIMEOUT) {
             Ok(Some(Event::Disconnect { reason, .. })) => reason.0,
-            other => panic!("no DISCONNECT: {other:?}"),
+            other => panic!("expected DISCONNECT, got {other:?}"),
         }
     }
 
-    /// The server closes within `most`.
+    /// Asserts that the server closes the connection within `timeout`.
     pub fn expect_closed(&mut self, timeout: Duration) {
         let result = self.next_event(timeout);
-        assert!(result.is_err(), "still open: {result:?}");
+        assert!(result.is_err(), "expected the connection to close, got {result:?}");
     }
 }
 
@@ -234,42 +247,43 @@ pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Members of `more` are put over those of `body`.
+/// Inserts the fields of `extra` into `body`, replacing fields with the same name.
 pub fn merge_fields(body: &mut Value, extra: Value) {
-    let extra = extra.as_object().expect("an object").clone();
-    body.as_object_mut().expect("an object").extend(extra);
+    let extra = extra.as_object().expect("extra is a JSON object").clone();
+    body.as_object_mut().expect("body is a JSON object").extend(extra);
 }
 
-/// The integers under a name, in order.
+/// Returns the integer `field` of each object in `list`, in list order.
 pub fn pluck_u64(list: &Value, field: &str) -> Vec<u64> {
     let extract = |v: &Value| v[field].as_u64().unwrap_or_else(|| panic!("no {field} in {v}"));
-    list.as_array().unwrap_or_else(|| panic!("not a list: {list}")).iter().map(extract).collect()
+    list.as_array().unwrap_or_else(|| panic!("not an array: {list}")).iter().map(extract).collect()
 }
 
-/// The texts under a name, sorted.
+/// Returns the string `field` of each object in `list`, sorted.
 pub fn pluck_sorted_strings(list: &Value, field: &str) -> Vec<String> {
     let extract = |v: &Value| v[field].as_str().unwrap_or_else(|| panic!("no {field} in {v}")).to_owned();
     let mut values: Vec<String> =
-        list.as_array().unwrap_or_else(|| panic!("not a list: {list}")).iter().map(extract).collect();
+        list.as_array().unwrap_or_else(|| panic!("not an array: {list}")).iter().map(extract).collect();
     values.sort();
     values
 }
 
-/// The names of an object's members, sorted.
+/// Returns the field names of a JSON object, sorted.
 pub fn field_names(object: &Value) -> Vec<&String> {
-    let mut names: Vec<&String> = object.as_object().expect("an object").keys().collect();
+    let mut names: Vec<&String> = object.as_object().expect("expected a JSON object").keys().collect();
     names.sort();
     names
 }
 
+/// Asserts that `response` is HTTP 400 with the body `{"msg": ..., "status": 400}` and a non-empty message.
 pub fn assert_failed(response: &HttpResponse) {
     let body = response.json();
     let message = body["msg"].as_str().unwrap_or_default();
-    assert!(!message.is_empty(), "a message that helps: {response:?}");
+    assert!(!message.is_empty(), "the error response has no message: {response:?}");
     assert_eq!((response.status, &body), (400, &json!({"msg": message, "status": 400})));
 }
 
-/// The payload that everybody sends.
+/// Returns the payload that [`World::api_send`] and [`TestClient::send`] use.
 pub fn default_payload() -> Bytes {
     Bytes::from_static(b"hi")
 }

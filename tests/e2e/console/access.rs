@@ -1,4 +1,4 @@
-//! Who gets in at the console's port, and who does not.
+//! Tests authentication and authorization on the console port.
 
 use serde_json::json;
 use std::process::Command;
@@ -9,7 +9,7 @@ use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT, wait_fo
 const ACCOUNTS: &str = "ann:a,b:c:* rita:reads:[*:r,slotMigrate:w]";
 
 fn console_addr(server: &Server) -> String {
-    server.ready_info()["manager"].as_str().expect("a console").to_owned()
+    server.ready_info()["manager"].as_str().expect("the console is enabled").to_owned()
 }
 
 fn console_api(server: &Server) -> Api {
@@ -21,7 +21,7 @@ fn login(server: &Server, username: &str, password: &str) -> HttpResponse {
 }
 
 fn new_session(server: &Server, username: &str, password: &str) -> String {
-    login(server, username, password).json()["token"].as_str().expect("a token").to_owned()
+    login(server, username, password).json()["token"].as_str().expect("the login returns a token").to_owned()
 }
 
 fn request_status(server: &Server, session: &str, method: &str, path: &str) -> u16 {
@@ -79,13 +79,17 @@ fn sessions_have_account_permissions_and_end_on_logout_or_expiry() {
     let [ann, logged_out, rita] =
         [("ann", "a,b:c"), ("ann", "a,b:c"), ("rita", "reads")].map(|(n, p)| new_session(&server, n, p));
     assert_eq!([&ann, &rita].map(|token| request_status(&server, token, "POST", "/hooks/test")), [200, 403]);
-    assert_eq!(request_status(&server, &rita, "POST", "/cluster/transfer"), 400, "the API itself misses the body");
+    assert_eq!(
+        request_status(&server, &rita, "POST", "/cluster/transfer"),
+        400,
+        "the request must reach the API, which rejects the empty body"
+    );
     let [(claims, _), (_, signature)] = [&ann, &logged_out].map(|token| token.rsplit_once('.').expect("a JWT"));
     for forged in [format!("{claims}.{signature}"), format!("{claims}."), claims.to_owned()] {
         assert_eq!(request_status(&server, &forged, "GET", "/varz"), 401);
     }
     let other = Server::start(server.options.clone());
-    assert_eq!(request_status(&other, &ann, "GET", "/varz"), 401, "each server makes its own secret");
+    assert_eq!(request_status(&other, &ann, "GET", "/varz"), 401, "each server must generate its own secret");
 
     assert_eq!(request_status(&server, &logged_out, "POST", "/manager/logout"), 200);
     let statuses =
@@ -93,9 +97,13 @@ fn sessions_have_account_permissions_and_end_on_logout_or_expiry() {
     assert_eq!(statuses(&server), [200, 401, 200]);
     server.options = with_console().env("WK_AUTH_USERS", ACCOUNTS.replace("reads", "new")).arg("--jwt-expire=1s");
     server.restart();
-    assert_eq!(statuses(&server), [200, 401, 401], "a restart ends no session and revives none; a new password does");
+    assert_eq!(
+        statuses(&server),
+        [200, 401, 401],
+        "a restart must keep sessions and logouts, and a password change must end the session"
+    );
     let short_lived = new_session(&server, "rita", "new");
-    wait_for("the end of a session", TIMEOUT, || {
+    wait_for("the session to expire", TIMEOUT, || {
         (request_status(&server, &short_lived, "GET", "/varz") == 401).then_some(())
     });
 }
@@ -106,9 +114,9 @@ fn logout_flood_does_not_end_sessions_of_other_accounts() {
     let server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS));
     let (ann, logged_out) = (new_session(&server, "ann", "a,b:c"), new_session(&server, "rita", "reads"));
     assert_eq!(request_status(&server, &logged_out, "POST", "/manager/logout"), 200);
-    // Sessions are ordered by the second in which they began.
+    // Sessions are ordered by their start time, which has a resolution of one second.
     std::thread::sleep(std::time::Duration::from_secs(1));
-    // As many as are remembered.
+    // Fill the list of revoked sessions (`REVOKED_SESSIONS_MAX`).
     for _ in 0..1_024 {
         assert_eq!(request_status(&server, &new_session(&server, "rita", "reads"), "POST", "/manager/logout"), 200);
     }
@@ -125,14 +133,16 @@ fn manager_token_protects_console_and_guesses_are_rate_limited() {
         assert_eq!((status_with_token("a guess"), login(&server, "____manager", "a guess").status), (401, 400));
     }
     assert_eq!((status_with_token("the token"), login(&server, "____manager", "the token").status), (429, 429));
-    assert_eq!(request_status(&server, &manager, "GET", "/users"), 200, "who is signed in stays");
+    assert_eq!(request_status(&server, &manager, "GET", "/users"), 200, "existing sessions must stay valid");
 }
 
 #[test]
 fn console_port_in_use_is_fatal_only_if_set_explicitly() {
     let servers = [(); 2].map(|()| Server::start(Options::default().arg("--manager-on")));
-    let without_console =
-        servers.iter().find(|server| server.ready_info()["manager"].is_null()).expect("they cannot share it");
+    let without_console = servers
+        .iter()
+        .find(|server| server.ready_info()["manager"].is_null())
+        .expect("only one server can bind the port");
     wait_for("a warning", TIMEOUT, || without_console.log().contains("there is no console").then_some(()));
     let mut third =
         Server::new(Options::default().arg("--manager-on").arg("--manager-addr").arg(without_console.http()));
@@ -145,7 +155,7 @@ fn passwords_are_never_printed() {
         [("ann:hunter2:*", true), ("ann:hunter2", false), ("ann:hunter2:[*:x]", false), ("ann::*", false)]
     {
         let output =
-            Command::new(server_binary()).arg("config").env("WK_AUTH_USERS", accounts).output().expect("it runs");
+            Command::new(server_binary()).arg("config").env("WK_AUTH_USERS", accounts).output().expect("run wukongim");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(
             output.status.success() == is_valid && text.contains("users") && !text.contains("hunter2"),

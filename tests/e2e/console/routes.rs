@@ -1,10 +1,12 @@
-//! The routes that look through the whole store give the same answers on one node and at each of three.
+//! Tests that the routes that scan the whole store return the same results on a standalone node and on each node of a
+//! cluster.
 
 use serde_json::{Value, json};
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for};
 
 const GROUPS: usize = 24;
 
+/// Returns `field` of every item on all pages of `path`, or the response if it is an error.
 fn read_all_pages(api: &Api, path: &str, field: &str) -> Value {
     let (mut values, mut next) = (Vec::new(), String::new());
     for _ in 0..100 {
@@ -16,10 +18,10 @@ fn read_all_pages(api: &Api, path: &str, field: &str) -> Value {
             return values.into();
         }
     }
-    panic!("the pages of {path} do not end");
+    panic!("pagination of {path} does not end");
 }
 
-/// These routes may be a second behind.
+/// Polls `read` until it returns `expected`. The routes under test may lag by one second.
 fn wait_for_value(expected: &Value, read: impl Fn() -> Value) {
     let mut last = Value::Null;
     wait_for(&expected.to_string(), TIMEOUT, || {
@@ -32,7 +34,7 @@ fn wait_for_value(expected: &Value, read: impl Fn() -> Value) {
     });
 }
 
-/// Gives the id of the second message of `g7`.
+/// Creates the test data and returns the ID of the second message in `g7`.
 fn populate(api: &Api) -> String {
     let post = |path, body: Value| {
         let response = api.post(path, &body);
@@ -55,7 +57,8 @@ fn populate(api: &Api) -> String {
     post("/channel/blacklist_add", json!({"channel_id": "u2", "channel_type": 1, "uids": ["u3"]}));
     api.set_token("u1", "a secret token", 1);
     api.set_token("loner", "a secret token", 0);
-    // None of these messages may be found. The names stay in the store, and the lists do not hide that.
+    // Lookups must not find these deleted messages. The channel and user names stay in the store, so listings still
+    // show them.
     send("g8", 2, "twice");
     post("/message/delete", json!({"channel_id": "g8", "channel_type": 2, "message_seqs": [1]}));
     post("/channel", json!({"channel_id": "gone", "channel_type": 2, "subscribers": ["u1", "eve"]}));

@@ -1,5 +1,5 @@
-//! Damage on the disk, of every file and in many ways: `wukongim check-data` and `wukongim run` judge the same, no acknowledged message is
-//! missing without a word, and one damaged block does not keep the rest from being served.
+//! Corrupts each kind of file in a data directory in several ways. Checks that `wukongim check-data` and `wukongim run`
+//! agree, that no acknowledged message is lost silently, and that a corrupt block does not make other data unavailable.
 
 mod cases;
 
@@ -17,28 +17,28 @@ use wukong_client::{Event, Login};
 use wukong_tests::support::{Api, Options, Server, TIMEOUT, TempDir};
 
 const PAIRS: usize = 12;
-/// The size of a block of the write-ahead log, in bytes.
+/// Size of a block in the RocksDB write-ahead log (WAL), in bytes.
 const WAL_BLOCK_BYTES: usize = 32_768;
-/// Beyond it a payload lies in a file of its own kind.
+/// A payload size that is large enough to be stored in a blob file.
 const BLOB_PAYLOAD_BYTES: usize = 9_000;
 
-/// Who speaks with all the others.
+/// Number of distinct senders across all pairs.
 const SENDERS: usize = 3;
 
-/// The two ends of a conversation.
+/// Returns the sender and the recipient of pair `n`.
 fn user_pair(n: usize) -> (String, String) {
     (format!("ann{}", n % SENDERS), format!("bob{n}"))
 }
 
-/// Those who can log in.
+/// Connects each sender. An entry is `None` if the login failed.
 fn connect_senders(server: &Server) -> Vec<Option<Connection>> {
     (0..SENDERS).map(|n| Connection::connect(&server.tcp(), &Login::new(&user_pair(n).0)).ok()).collect()
 }
 
-/// What was acknowledged, by pair: the numbers of the messages by seq.
+/// The `client_msg_no` of each acknowledged message, by pair and in seq order.
 type AckedMessages = BTreeMap<usize, Vec<String>>;
 
-/// Text that does not become much smaller.
+/// Returns at most `len` characters of text that compresses poorly.
 fn random_text(len: usize) -> String {
     let mut state = len as u32 + 1;
     let mut next = || {
@@ -51,16 +51,16 @@ fn random_text(len: usize) -> String {
 fn send_round(server: &Server, acked: &mut AckedMessages, round: usize) {
     let mut senders = connect_senders(server);
     for n in 0..PAIRS {
-        let (client, bob) = (senders[n % SENDERS].as_mut().expect("a login"), user_pair(n).1);
+        let (client, bob) = (senders[n % SENDERS].as_mut().expect("log in"), user_pair(n).1);
         for m in 0..6 {
             let msg_no = format!("{n}-{round}-{m}");
             let payload = json!({"type": 1, "content": random_text(if m == 5 { BLOB_PAYLOAD_BYTES } else { 40 * m })})
                 .to_string();
-            client.send(&bob, 1, &msg_no, payload.as_bytes()).expect("sent");
+            client.send(&bob, 1, &msg_no, payload.as_bytes()).expect("send");
             loop {
-                match client.recv(TIMEOUT).expect("a connection").expect("an answer") {
+                match client.recv(TIMEOUT).expect("receive").expect("no timeout") {
                     Event::SendAck(ack) if ack.reason.0 == 1 => break,
-                    Event::SendAck(ack) => panic!("refused: {ack:?}"),
+                    Event::SendAck(ack) => panic!("message rejected: {ack:?}"),
                     _ => {}
                 }
             }
@@ -69,13 +69,13 @@ fn send_round(server: &Server, acked: &mut AckedMessages, round: usize) {
     }
 }
 
-/// A data directory with tables, blobs and a log, as a crash leaves it.
+/// Creates a data directory in `to` with SST files, blob files and a WAL, in the state that a crash leaves.
 fn create_data_dir(to: &Path) -> AckedMessages {
     let (mut server, mut acked) = (Server::start(Options::default()), AckedMessages::new());
     for round in 0..3 {
         send_round(&server, &mut acked, round);
         if round < 2 {
-            // What the log held becomes tables at the next start.
+            // A restart flushes the WAL to SST files.
             server.restart();
         }
     }
@@ -86,78 +86,79 @@ fn create_data_dir(to: &Path) -> AckedMessages {
     acked
 }
 
-/// The free bytes in the last block of a write-ahead log of this length.
+/// Returns the number of free bytes in the last block of a WAL that is `length` bytes long.
 fn free_bytes_in_block(length: usize) -> usize {
     WAL_BLOCK_BYTES - length % WAL_BLOCK_BYTES
 }
 
-/// Sends unrelated messages until half of the last block of the log is free: enough for what the server still writes
-/// before it is killed, and for the record of `cases::torn`.
+/// Sends unrelated messages until at least half of the last WAL block is free. That leaves space for the server's
+/// remaining writes before it is killed, and for the record that `cases::append_torn_record` adds.
 fn pad_wal(server: &Server) {
-    let mut client = Connection::connect(&server.tcp(), &Login::new("padding")).expect("a login");
-    let length = || fs::metadata(last_wal(&server.data_dir())).expect("a log").len() as usize;
+    let mut client = Connection::connect(&server.tcp(), &Login::new("padding")).expect("log in");
+    let length = || fs::metadata(last_wal(&server.data_dir())).expect("get the WAL size").len() as usize;
     while free_bytes_in_block(length()) < WAL_BLOCK_BYTES / 2 {
-        client.send("nobody", 1, "", random_text(2_000).as_bytes()).expect("sent");
+        client.send("unused", 1, "", random_text(2_000).as_bytes()).expect("send");
         assert!(matches!(client.recv(TIMEOUT), Ok(Some(Event::SendAck(ack))) if ack.reason.0 == 1));
     }
 }
 
-/// RocksDB writes the first table of a family anew soon after a start. A crash at that moment leaves both, and damage to the one that
-/// is not used would be none.
+/// Removes the SST files that the database does not need. RocksDB rewrites the first SST file of a column family soon
+/// after startup. A crash at that moment leaves both files, and corrupting the unused one would have no effect.
 fn remove_obsolete_sst_files(dir: &Path) {
     for sst_file in db_files(dir, ".sst") {
-        let bytes = fs::read(&sst_file).expect("a table");
-        fs::remove_file(&sst_file).expect("removed");
+        let bytes = fs::read(&sst_file).expect("read the SST file");
+        fs::remove_file(&sst_file).expect("remove the SST file");
         if !run_check_data(dir).status.success() {
-            fs::write(&sst_file, bytes).expect("written");
+            fs::write(&sst_file, bytes).expect("restore the SST file");
         }
     }
 }
 
 fn run_check_data(dir: &Path) -> Output {
-    Command::new(wukong_tests::server_binary()).arg("check-data").arg(dir).output().expect("it runs")
+    Command::new(wukong_tests::server_binary()).arg("check-data").arg(dir).output().expect("run check-data")
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
-    for entry in fs::read_dir(from).expect("a folder") {
-        let (path, target) = entry.map(|e| (e.path(), to.join(e.file_name()))).expect("an entry");
+    fs::create_dir_all(to).expect("create the directory");
+    for entry in fs::read_dir(from).expect("list the directory") {
+        let (path, target) = entry.map(|e| (e.path(), to.join(e.file_name()))).expect("read the entry");
         if path.is_dir() {
             copy_dir(&path, &target);
         } else {
-            fs::copy(&path, &target).expect("a copy");
+            fs::copy(&path, &target).expect("copy the file");
         }
     }
 }
 
-/// Every file with what it holds; nothing if there is no such folder.
+/// Reads all files under `dir` recursively. Returns an empty map if `dir` does not exist.
 fn read_dir_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut contents = BTreeMap::new();
     for entry in fs::read_dir(dir).into_iter().flatten() {
-        let path = entry.expect("an entry").path();
+        let path = entry.expect("read the entry").path();
         if path.is_dir() {
             contents.extend(read_dir_contents(&path));
         } else {
-            contents.insert(path.clone(), fs::read(&path).expect("a file"));
+            contents.insert(path.clone(), fs::read(&path).expect("read the file"));
         }
     }
     contents
 }
 
-/// Files of the database with this ending, the oldest first.
+/// Returns the database files whose names end in `suffix`, oldest first.
 fn db_files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir.join("db")).expect("a database").map(|e| e.expect("an entry").path());
+    let paths =
+        fs::read_dir(dir.join("db")).expect("list the database files").map(|e| e.expect("read the entry").path());
     let mut matching: Vec<_> = paths.filter(|p| p.to_string_lossy().ends_with(suffix)).collect();
     matching.sort();
-    assert!(!matching.is_empty(), "no {suffix}");
+    assert!(!matching.is_empty(), "no {suffix} file in the database");
     matching
 }
 
 fn last_wal(dir: &Path) -> PathBuf {
-    db_files(dir, ".log").pop().expect("a log")
+    db_files(dir, ".log").pop().expect("a WAL file exists")
 }
 
-/// All messages of a pair that the API gives; or what it says in place of them.
+/// Returns the `client_msg_no` of every message of pair `n`, or the body of the API's error response.
 fn read_msg_nos(api: &Api, n: usize) -> Result<Vec<String>, String> {
     let (ann, bob) = user_pair(n);
     let body = json!({
@@ -169,19 +170,19 @@ fn read_msg_nos(api: &Api, n: usize) -> Result<Vec<String>, String> {
         return Err(response.body);
     }
     let page = response.json();
-    let messages: &Vec<Value> = page["messages"].as_array().expect("a list");
-    Ok(messages.iter().map(|m| m["client_msg_no"].as_str().expect("a number").to_owned()).collect())
+    let messages: &Vec<Value> = page["messages"].as_array().expect("messages is an array");
+    Ok(messages.iter().map(|m| m["client_msg_no"].as_str().expect("client_msg_no is a string").to_owned()).collect())
 }
 
-/// Whether a new message is taken.
+/// Sends a new message and returns `true` if the server accepts it.
 fn try_send(client: &mut Connection, to: &str) -> bool {
-    client.send(to, 1, "another", b"{}").expect("sent");
+    client.send(to, 1, "another", b"{}").expect("send");
     loop {
         match client.recv(TIMEOUT) {
             Ok(Some(Event::SendAck(ack))) => return ack.reason.0 == 1,
             Ok(Some(_)) => {}
-            // An answer comes in every case.
-            other => panic!("no answer: {other:?}"),
+            // The server must respond even if it rejects the message.
+            other => panic!("no SENDACK: {other:?}"),
         }
     }
 }
@@ -195,24 +196,27 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
     let before = read_dir_contents(&dir);
     let check = run_check_data(&dir);
     let check_output = format!("{}{}", String::from_utf8_lossy(&check.stdout), String::from_utf8_lossy(&check.stderr));
-    assert!(read_dir_contents(&dir) == before, "{name}: the check changed something");
+    assert!(read_dir_contents(&dir) == before, "{name}: check-data modified the data directory");
 
     let log_offset = server.log().len();
     let started = server.try_launch();
     let server_log = server.log()[log_offset..].to_owned();
     if let RefusesToStart(advice) = expected {
-        assert!(started.is_err(), "{name}: it starts. The check said: {check_output}");
-        assert!(server_log.contains(advice), "{name}: no '{advice}' in {server_log}");
+        assert!(started.is_err(), "{name}: the server started unexpectedly; check-data output: {check_output}");
+        assert!(server_log.contains(advice), "{name}: '{advice}' not found in {server_log}");
         assert_eq!(check.status.code(), Some(1), "{name}: {check_output}");
-        let refusal = server_log.lines().find_map(|l| l.strip_prefix("wukongim: ")).expect("a reason");
-        assert!(check_output.contains(refusal), "{name}: run said {refusal}\ncheck-data said {check_output}");
+        let refusal = server_log.lines().find_map(|l| l.strip_prefix("wukongim: ")).expect("an error line");
+        assert!(check_output.contains(refusal), "{name}: server error: {refusal}\ncheck-data output: {check_output}");
         let after = read_dir_contents(&dir.join("db"));
         let mut db_before =
             before.iter().filter(|(path, _)| path.starts_with(dir.join("db")) && !path.ends_with("LOG"));
-        assert!(db_before.all(|(path, bytes)| after.get(path) == Some(bytes)), "{name}: the evidence was changed");
+        assert!(
+            db_before.all(|(path, bytes)| after.get(path) == Some(bytes)),
+            "{name}: the failed start modified database files"
+        );
         return;
     }
-    assert_eq!(started, Ok(()), "{name}: {server_log}\ncheck-data said {check_output}");
+    assert_eq!(started, Ok(()), "{name}: {server_log}\ncheck-data output: {check_output}");
     assert_eq!(check.status.code(), Some(i32::from(*expected == ServesPartially)), "{name}: {check_output}");
 
     let api = server.api();
@@ -221,7 +225,7 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
         if let Ok(messages) = result {
             assert_eq!(
                 messages, &acked[&n],
-                "{name}: of pair {n} something is missing without a word. The check said {check_output}"
+                "{name}: pair {n} lost messages silently; check-data output: {check_output}"
             );
         }
     }
@@ -230,25 +234,27 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
     let accepted = (0..PAIRS)
         .filter(|n| senders[n % SENDERS].as_mut().is_some_and(|client| try_send(client, &user_pair(*n).1)))
         .count();
-    println!("{name}: {refused} of {PAIRS} channels cannot be read, {accepted} take messages");
+    println!("{name}: {refused} of {PAIRS} channels cannot be read, {accepted} accept messages");
     if *expected == ServesAll {
         assert_eq!((refused, accepted), (0, PAIRS), "{name}: {results:?}");
     } else {
-        // In so small a store one block holds rows of most slots, and a message needs three: of a dozen strangers none may find them.
+        // In such a small store, one block holds rows of most slots, and a message needs three slots. A dozen new users
+        // could all hit the corrupt block, so try many more.
         let connect_new_user = |n: usize| Connection::connect(&server.tcp(), &Login::new(&format!("ann{n}"))).ok();
         let other_users_served = (PAIRS..10 * PAIRS)
             .any(|n| connect_new_user(n).is_some_and(|mut client| try_send(&mut client, &user_pair(n).1)));
-        assert!(other_users_served, "{name}: the others do not go on");
+        assert!(other_users_served, "{name}: no other user can send");
         let suffixes = [".sst", ".blob"];
         assert!(
             suffixes.iter().any(|suffix| check_output.contains(suffix)),
-            "{name}: the check names no file: {check_output}"
+            "{name}: check-data names no file: {check_output}"
         );
         let server_log = server.log()[log_offset..].to_owned();
-        let parse_error =
-            |line: &str| line.split("damage on the disk: ").nth(1)?.split(". It is met").next().map(str::to_owned);
+        let parse_error = |line: &str| {
+            line.split("requests that need this data error=").nth(1)?.split(" scope=").next().map(str::to_owned)
+        };
         let logged_errors: Vec<String> = server_log.lines().filter_map(parse_error).collect();
-        assert!(refused == 0 || !logged_errors.is_empty(), "{name}: the log does not tell: {server_log}");
+        assert!(refused == 0 || !logged_errors.is_empty(), "{name}: the corruption was not logged: {server_log}");
         assert!(
             logged_errors.iter().all(|line| suffixes.iter().any(|suffix| line.contains(suffix))),
             "{name}: {server_log}"
@@ -256,10 +262,10 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
         assert_eq!(
             logged_errors.iter().collect::<BTreeSet<_>>().len(),
             logged_errors.len(),
-            "{name}: the same again and again: {server_log}"
+            "{name}: an error was logged more than once: {server_log}"
         );
     }
-    assert!(server.is_running(), "{name}: it ended");
+    assert!(server.is_running(), "{name}: the server exited");
     server.kill9();
 }
 
@@ -279,13 +285,13 @@ fn check_data_and_startup_agree_and_no_data_is_lost_silently() {
                         run_case(&mut server, intact_dir.path(), &acked, case);
                     }));
                     if result.is_err() {
-                        failed.lock().expect("no panic here").push(case.0);
+                        failed.lock().expect("mutex is not poisoned").push(case.0);
                         server.kill9();
                     }
                 }
             });
         }
     });
-    let failed = failed.into_inner().expect("no panic here");
+    let failed = failed.into_inner().expect("mutex is not poisoned");
     assert!(failed.is_empty(), "{failed:#?}");
 }

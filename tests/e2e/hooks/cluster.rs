@@ -1,4 +1,5 @@
-//! Hooks, events and search over three real processes, of which one dies and comes back (docs/operations/cluster.md).
+//! Tests hooks, stream events and search in a cluster of three processes, one of which is killed and restarted
+//! (docs/operations/cluster.md).
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -11,7 +12,7 @@ use wukong_tests::support::hooks::{HOOK_TIMEOUT, NOTIFY, OFFLINE, STATUS, base64
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Cluster, Server, wait_for, wait_until};
 
-/// A stream whose parts go to different nodes.
+/// Sends a streamed message. The message, its delta and its close event each go to a different node.
 fn send_stream(cluster: &Cluster, group: &str, text: &str) {
     let call = |node_index: usize, path, extra| {
         post(&cluster.nodes[node_index], path, with_fields(&message(group, "s"), extra))
@@ -40,7 +41,8 @@ fn start_with_backend(options: &str) -> (Cluster, SharedState, (Receiver, Port))
     (start(&options.replace("URL", &format!("http://127.0.0.1:{}/", port.number()))), state, (receiver, port))
 }
 
-/// The accepted items that hold these words, each once, as soon as they are so many.
+/// Waits until the backend has accepted at least `count_min` distinct items of `event` that contain `substring`, and
+/// returns them.
 fn wait_for_accepted_items(state: &SharedState, event: &str, substring: &str, count_min: usize) -> BTreeSet<String> {
     wait_for(&format!("{count_min} of {event} with {substring}"), HOOK_TIMEOUT, || {
         let state = state.lock().unwrap();
@@ -53,16 +55,19 @@ fn wait_for_accepted_items(state: &SharedState, event: &str, substring: &str, co
 #[test]
 fn every_node_calls_backend_and_has_unique_conn_ids() {
     let (mut cluster, state, _receiver) = start_with_backend(
-        "--before-send-http-addr=URL --before-send-timeout=4s --token-check-http-addr=URL --datasource-addr=URL --webhook-stream-event",
+        "--before-send-http-addr=URL --before-send-timeout=4s --token-check-http-addr=URL --datasource-addr=URL \
+         --webhook-stream-event",
     );
     let groups = create_groups(&cluster, "g");
-    // Each is the first connection of its node.
+    // Each connection is the first on its node, so the IDs would collide if they were only unique per node.
     let mut ann_conns: Vec<_> =
         cluster.nodes.iter().zip(0..).map(|(node, flag)| login(node, "ann", "key", flag).unwrap()).collect();
     let conn_ids: Vec<_> =
         cluster.nodes.iter().map(|node| get(node, "/connz")["connections"][0]["id"].as_u64().unwrap()).collect();
     assert_eq!(BTreeSet::from_iter(&conn_ids).len(), 3);
-    wait_until("the data source", || cluster.nodes.iter().all(|node| node.log().contains("datasource names: 1")));
+    wait_until("the datasource to be loaded", || {
+        cluster.nodes.iter().all(|node| node.log().contains("system accounts from datasource count=1"))
+    });
     for (n, node) in cluster.nodes.iter().enumerate() {
         wait_for_accepted_items(&state, STATUS, &format!("ann-{n}-1-{}-", conn_ids[n]), 1);
         assert!(login(node, "ann", "wrong", 0).is_none());
@@ -70,7 +75,7 @@ fn every_node_calls_backend_and_has_unique_conn_ids() {
         for group in &groups {
             let reason = |conn: &mut Connection, text: &str| send_text(conn, group, 2, Flags::default(), text).reason.0;
             assert_eq!(["darn", &format!("fine {n}")].map(|text| reason(&mut ann_conns[n], text)), [77, 1]);
-            assert_eq!(reason(&mut system_conn, &format!("no member {n}")), 1);
+            assert_eq!(reason(&mut system_conn, &format!("non-member {n}")), 1);
         }
     }
     wait_for_accepted_items(&state, NOTIFY, "fine", 9);
@@ -107,16 +112,16 @@ fn hook_tasks_and_dead_letters_survive_node_failure() {
         get(&cluster.nodes[0], "/hooks/dead_letters")["items"][0]["id"].as_str().map(str::to_owned)
     });
     state.lock().unwrap().handler = Box::new(|_| Reply::Busy);
-    send(&cluster.nodes[0], &groups, "owed");
-    wait_until("the debts of all nodes", || get(&cluster.nodes[1], "/hooks")["feeds"][0]["waiting"] == 3);
+    send(&cluster.nodes[0], &groups, "backlog");
+    wait_until("the pending hook tasks of all nodes", || get(&cluster.nodes[1], "/hooks")["feeds"][0]["waiting"] == 3);
     kill_third(&mut cluster);
     state.lock().unwrap().handler = Box::new(|_| OK);
-    wait_for_accepted_items(&state, NOTIFY, "owed", 3);
+    wait_for_accepted_items(&state, NOTIFY, "backlog", 3);
     for (node_index, args, expected) in [
-        (0, "status", "node 3 are not counted"),
+        (0, "status", "the totals do not include node 3"),
         (0, &format!("show {id}"), "poison"),
         (1, &format!("show {id}"), "poison"),
-        (1, "retry --all", "1 will be tried again"),
+        (1, "retry --all", "1 will be retried"),
         (0, "list", "no dead letters"),
     ] {
         let output = wukongim(&format!("hooks {args} --http {}", cluster.nodes[node_index].http()), &[]);
@@ -135,7 +140,7 @@ fn search_finds_all_messages_from_every_node() {
     let groups = create_groups(&cluster, "g");
     let wait_for_hits = |nodes: &[Server], count| {
         let is_complete = |result: Value| list(&result["messages"]).len() == count && result["rebuilding"] == false;
-        wait_until("whole indexes", || nodes.iter().all(|node| is_complete(search(node, "bob"))));
+        wait_until("complete indexes", || nodes.iter().all(|node| is_complete(search(node, "bob"))));
     };
     wait_for_hits(&cluster.nodes, 0);
     send(&cluster.nodes[0], &groups, "needle one");
@@ -146,10 +151,16 @@ fn search_finds_all_messages_from_every_node() {
     send(&cluster.nodes[1], &groups, "needle three");
     wait_for_hits(&cluster.nodes[..2], 10);
     let first_complete_result = |node: &Server| {
-        wait_for("an index", HOOK_TIMEOUT, || Some(search(node, "bob")).filter(|result| result["rebuilding"] == false))
+        wait_for("the index to be rebuilt", HOOK_TIMEOUT, || {
+            Some(search(node, "bob")).filter(|result| result["rebuilding"] == false)
+        })
     };
     cluster.launch();
-    assert_eq!(first_complete_result(&cluster.nodes[2])["total"], 10, "it says so as long as it lacks something");
+    assert_eq!(
+        first_complete_result(&cluster.nodes[2])["total"],
+        10,
+        "the index must report `rebuilding` until it is complete"
+    );
     post(&cluster.nodes[1], "/search/rebuild", json!({}));
     assert_eq!(first_complete_result(&cluster.nodes[1])["total"], 10);
     assert_eq!(search(&cluster.nodes[2], "eve")["total"], 0);

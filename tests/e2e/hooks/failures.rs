@@ -1,4 +1,5 @@
-//! A back end that fails, and a server that ends meanwhile (backend-integration 1.6).
+//! Tests hook delivery when the backend fails, and when the server stops or crashes during the outage
+//! (backend-integration 1.6).
 
 use serde_json::{Value, json};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
@@ -10,7 +11,7 @@ fn events_arrive_in_order_after_backend_recovers() {
     let common_failures = [
         (None, "no connection"),
         (Some(Reply::Error), "out of order"),
-        (Some(Reply::CloseConnection), "broke"),
+        (Some(Reply::CloseConnection), "connection was lost"),
         (Some(Reply::NoResponse), ""),
     ];
     let cases = [
@@ -60,8 +61,8 @@ fn outage_is_logged_once_and_does_not_split_batches() {
         w.respond_with(|_| OK);
         w.wait_for_items(NOTIFY, 20);
         assert_eq!(w.calls(NOTIFY).iter().find(|call| call.accepted).unwrap().items().len(), 4);
-        w.wait_for_log("webhook takes msg.notify again");
-        assert_eq!(w.server.log().matches("webhook fails on msg.notify").count(), 1);
+        w.wait_for_log("receiver recovered receiver=webhook event=msg.notify");
+        assert_eq!(w.server.log().matches("hook call failed; retrying receiver=webhook event=msg.notify").count(), 1);
     });
 }
 
@@ -85,7 +86,7 @@ fn pending_events_survive_crash_and_shutdown() {
     w.server.sigterm();
     w.server.launch();
     sent.extend(send(&w));
-    assert_eq!(pluck(&w.wait_for_items(NOTIFY, 60), "message_id"), sent, "a stop repeats nothing that was accepted");
+    assert_eq!(pluck(&w.wait_for_items(NOTIFY, 60), "message_id"), sent, "a clean shutdown must not cause duplicates");
 }
 
 #[test]
@@ -97,7 +98,7 @@ fn crash_reports_old_connections_offline_before_new_logins() {
     let _new_conn = w.connect("bob", 1);
     w.wait_for_feed(STATUS, |_| w.wait_for_items(STATUS, 1).iter().any(|line| text(line).starts_with("bob-1-1-")));
     let mut lines = w.wait_for_items(STATUS, 0);
-    // That the first was accepted may not have reached the disk.
+    // The first event may be delivered twice if the crash happened before its completion was persisted.
     lines.dedup();
     let id = text(&online).split('-').nth(3).unwrap();
     assert_eq!((lines.len(), text(&lines[1])), (3, &*format!("bob-0-0-{id}-0-0")), "{lines:?}");

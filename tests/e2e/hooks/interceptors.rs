@@ -1,4 +1,4 @@
-//! The back end is asked: before a message is accepted, at a login, and for system accounts.
+//! Tests the hooks whose response the server uses: `beforeSend`, `tokenCheck` and the datasource for system accounts.
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;
@@ -22,11 +22,11 @@ fn before_send_allows_rejects_or_modifies_message() {
             ("fine", json!({"allow": true}), 1),
             ("rude", json!({"allow": true, "payload": base64("****")}), 1),
             ("spam", json!({"allow": false}), 11),
-            ("unpaid", json!({"allow": false, "reason": 77}), 77),
+            ("custom reason", json!({"allow": false, "reason": 77}), 77),
             ("odd", json!({"allow": false, "reason": 1}), 11),
             ("unknown event", json!({"status": 200}), 15),
             ("garbled", json!({"allow": true, "payload": "?"}), 15),
-            // Sent again, it is known, and nobody is asked.
+            // A resent message is deduplicated without calling the backend.
             ("rude", json!({"allow": false}), 1),
         ];
         for (text, response, reason) in cases {
@@ -70,11 +70,11 @@ fn fail_open_does_not_override_backend_rejection() {
         assert_eq!(
             send_text(&mut w.connect("ann", 0), "bob", 1, Flags(0), &index.to_string()).reason.0,
             reason,
-            "row {index}"
+            "case {index}"
         );
     }
     assert_eq!(w.server.api().person_messages("ann", "bob", 1).len(), 2);
-    w.wait_for_log("not base64");
+    w.wait_for_log("beforeSend returned a payload that is not valid base64");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn status_401_can_reject_login_but_not_allow_it() {
     for allow in [false, true] {
         w.respond_with(move |_| Reply::Body(401, json!({"allow": allow}).to_string()));
         let (code, output) = wukongim(&format!("chat --uid ann --to bob --token t --addr {}", w.server.tcp()), &[]);
-        assert_eq!((code, output.contains("a token that your back end accepts")), (2, !allow), "{output}");
+        assert_eq!((code, output.contains("one that your backend accepts")), (2, !allow), "{output}");
     }
 }
 
@@ -103,9 +103,9 @@ fn before_send_timeout_fails_open_by_channel_type() {
     for n in 0..30 {
         assert_eq!(send_text(&mut ann, "bob", 1, Flags(0), &n.to_string()).reason, ReasonCode::SUCCESS);
     }
-    assert!(w.calls(BEFORE_SEND).len() < 30, "the circuit breaker spares calls");
+    assert!(w.calls(BEFORE_SEND).len() < 30, "the circuit breaker must skip calls");
     assert_eq!(w.server.api().get("/hooks").json()["interceptors"][0]["breaker_open"], true);
-    w.wait_for_log("beforeSend fails");
+    w.wait_for_log("interceptor call failed receiver=beforeSend");
 }
 
 #[test]
@@ -129,11 +129,14 @@ fn token_check_delegates_login_to_backend() {
         );
         assert!(matches!(login("stored"), Err(ConnectError::Refused(ReasonCode::AUTH_FAIL))));
         let check_error = login("sesame").unwrap_err();
-        assert!(!matches!(check_error, ConnectError::Refused(ReasonCode::AUTH_FAIL)), "apps log out at this reason");
+        assert!(
+            !matches!(check_error, ConnectError::Refused(ReasonCode::AUTH_FAIL)),
+            "a failed check must not return AUTH_FAIL, which makes apps log out"
+        );
         w.create_group("g", &["bob", "cy"]);
         w.send(json!({"channel_id": "g", "channel_type": 2}));
         assert_eq!(w.wait_for_items(OFFLINE, 1)[0]["to_uids"], json!(["cy"]), "bob has a master device");
-        w.wait_for_log("tokenCheck fails");
+        w.wait_for_log("interceptor call failed receiver=tokenCheck");
         assert!(!w.server.log().contains("sesame") && !w.server.log().contains("any web page"));
     }
 }
@@ -150,9 +153,9 @@ fn datasource_system_uids_bypass_permission_checks() {
         (json_reply(Value::Null), false),
     ] {
         w.respond_with(move |_| response.clone());
-        // The second question from now on comes when the answer to the first holds.
+        // Once the second request from now arrives, the response to the first has been applied.
         let expected_calls = w.calls("").len() + 2;
-        wukong_tests::support::wait_for("two questions", HOOK_TIMEOUT, || {
+        wukong_tests::support::wait_for("two datasource requests", HOOK_TIMEOUT, || {
             (w.calls("").len() >= expected_calls).then_some(())
         });
         assert_eq!(w.server.api().get("/user/systemuids").json(), json!([]));
@@ -163,5 +166,5 @@ fn datasource_system_uids_bypass_permission_checks() {
     }
     let call = w.calls("").remove(0);
     assert_eq!((call.head.uri.to_string(), call.body), ("/source".into(), json!({"cmd": "getSystemUIDs", "data": {}})));
-    assert_eq!(w.server.log().matches("datasource fails").count(), 2);
+    assert_eq!(w.server.log().matches("datasource request failed").count(), 2);
 }

@@ -1,4 +1,5 @@
-//! The real server calls a back end, over HTTP and gRPC (docs/guide/hooks.md; backend-integration 10, lines 1 to 5).
+//! Tests the calls from a real server to a backend over HTTP and gRPC (docs/guide/hooks.md; backend-integration 10,
+//! lines 1 to 5).
 
 mod cluster;
 mod failures;

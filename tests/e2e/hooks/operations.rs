@@ -1,4 +1,4 @@
-//! What an operator sees and does: dead letters, figures, settings, warnings.
+//! Tests the operator's view of hooks: dead letters, metrics, settings and warnings.
 
 use serde_json::{Value, json};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
@@ -21,7 +21,7 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
     let delivered = pluck(&w.wait_for_items(NOTIFY, good_ids.len()), "message_id");
     assert!(
         delivered.len() == good_ids.len() && good_ids.iter().all(|id| delivered.contains(id)),
-        "all others came, each once"
+        "all other messages must be delivered exactly once"
     );
     w.wait_for_log("dead letter");
     let metric_line = "wukongim_feed_dead_lettered_total{receiver=\"webhook\",event=\"msg.notify\"} 4\n";
@@ -41,13 +41,13 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
     assert_eq!([first, rest].map(|page| page.matches("rejected").count()), [3, 1]);
     let details: Value = serde_json::from_str(&assert_cli(&format!("show {}", ids[0]), 0, "out of order")).unwrap();
     w.respond_with(|_| OK);
-    assert_cli(&format!("retry {}", ids[0]), 0, "1 will be tried again");
+    assert_cli(&format!("retry {}", ids[0]), 0, "1 will be retried");
     assert_eq!(w.wait_for_items(NOTIFY, good_ids.len() + 1)[good_ids.len()], details["bodies"][0][0]);
     assert_cli(&format!("drop {}", ids[1]), 0, "1 dropped");
     assert_cli(&format!("retry {}", ids[1]), 1, "dead letter");
     assert_cli("show 999-1-0", 1, "dead letter");
     assert_cli("drop", 2, "--all");
-    assert_cli("retry --all", 0, "2 will be tried again");
+    assert_cli("retry --all", 0, "2 will be retried");
     assert_cli("list", 0, "no dead letters");
     assert_cli("drop --all", 0, "0 dropped");
     w.wait_for_feed(NOTIFY, |feed| feed["accepted"] == 3 && feed["waiting"] == 0);
@@ -87,16 +87,16 @@ fn hook_settings_are_validated_and_secrets_are_masked() {
         ("WK_WEBHOOK_HTTPADDR", "https://im:sesame@a/b?key=sesame", 0, "https://***@a/b?***"),
         ("WK_WEBHOOK_SECRET", "sesame", 0, "secret: \"***\""),
         ("WK_WEBHOOK_MSGNOTIFYEVENTRETRYMAXCOUNT", "5", 0, "until webhook.maxRetryAge"),
-        ("WK_DATASOURCE_ADDR", "im:sesame?@a/b", 2, "give a URL"),
-        ("WK_WEBHOOK_HTTPADDR", "http://a:99999", 2, "give a URL"),
+        ("WK_DATASOURCE_ADDR", "im:sesame?@a/b", 2, "expected a URL"),
+        ("WK_WEBHOOK_HTTPADDR", "http://a:99999", 2, "expected a URL"),
         ("WK_WEBHOOK_SECRET", "sesame\n", 2, "printable"),
         ("WK_WEBHOOK_GRPCADDR", "backend", 2, "a port"),
         ("WK_WEBHOOK_FOCUSEVENTS", "msg.notify msg.ofline", 2, "msg.offline"),
-        ("WK_WEBHOOK_MAXRETRYAGE", "24", 2, "with its unit"),
-        ("WK_BEFORESEND_TIMEOUT", "1m", 2, "5s at most"),
+        ("WK_WEBHOOK_MAXRETRYAGE", "24", 2, "with a unit"),
+        ("WK_BEFORESEND_TIMEOUT", "1m", 2, "the maximum is 5s"),
         ("WK_TOKENCHECK_HTTPADDR", "http://a", 0, "tokenAuthOn: true"),
         ("WK_WEBHOOK_CAFILE", "no-such.pem", 2, "cannot use webhook.caFile"),
-        ("WK_PLUGIN_FAILCLOSED", "true", 2, "numbers of plugins"),
+        ("WK_PLUGIN_FAILCLOSED", "true", 2, "plugin numbers"),
         ("WK_BEFORESEND_FAILOPEN", "true", 0, "beforeSend.failOpen has no effect"),
     ] {
         let output = wukongim("config", &[(name, value)]);
@@ -107,7 +107,7 @@ fn hook_settings_are_validated_and_secrets_are_masked() {
 
 #[test]
 fn misconfiguration_is_logged() {
-    // Nothing happens that this back end would be called for.
+    // This test triggers no hook, so the unreachable gRPC address is never called.
     let w = World::new(
         "--webhook-grpc-addr=192.0.2.1:6979 --webhook-secret=s --external-ip=your-server-ip --manager-token=m \
          --webhook-http-addr=http://ADDR",
@@ -118,6 +118,6 @@ fn misconfiguration_is_logged() {
     for _ in 0..2 {
         assert!(matches!(w.hooks("list"), (1, output) if output.contains("WK_MANAGERTOKEN")));
     }
-    assert_eq!(w.server.log().matches("refused a request from 127.0.0.1").count(), 1);
+    assert_eq!(w.server.log().matches("rejected an unauthenticated request peer=127.0.0.1").count(), 1);
     assert!(matches!(w.hooks("--manager-token m"), (0, output) if output.contains(STATUS)));
 }

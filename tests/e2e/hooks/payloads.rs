@@ -1,4 +1,5 @@
-//! What is called when, and with what (backend-integration 1.1, 1.3, 1.4, 1.7), and the switches.
+//! Tests which webhook events are sent, their payloads, and the options that change them (backend-integration 1.1, 1.3,
+//! 1.4, 1.7).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,14 +11,19 @@ fn header(no_persist: u8, red_dot: u8, sync_once: u8) -> Value {
     json!({"no_persist": no_persist, "red_dot": red_dot, "sync_once": sync_once})
 }
 
-/// Holds the server to a table: each message makes exactly the items that its row names.
+/// Checks that each message produces exactly the expected `msg.notify` and `msg.offline` items.
 struct PayloadVerifier {
     w: World,
+    /// Number of `msg.notify` and `msg.offline` items expected so far.
     counts: [usize; 2],
 }
 
 impl PayloadVerifier {
-    /// `own`: where the message differs from the first "hi" of ann to bob. `events`: where msg.notify and msg.offline differ from that.
+    /// Waits for the webhook items of message `id` and compares all their fields.
+    ///
+    /// `overrides` holds the fields that differ from the default, which is the first "hi" from `ann` to `bob`.
+    /// `event_overrides` holds further differences for `msg.notify` and `msg.offline`. `Null` means that the event is
+    /// not expected.
     fn expect_events(&mut self, id: i64, overrides: Value, event_overrides: [Value; 2]) {
         let defaults = json!({
             "header": header(0, 0, 0), "setting": 0, "message_id": id, "message_idstr": id.to_string(), "message_seq": 1,
@@ -35,7 +41,7 @@ impl PayloadVerifier {
             let timestamp = actual.as_object_mut().unwrap().remove("timestamp").unwrap().as_u64().unwrap();
             assert!(
                 timestamp.abs_diff(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()) < 3_600,
-                "seconds: {timestamp}"
+                "expected the current time in seconds: {timestamp}"
             );
             assert_eq!(
                 actual,
@@ -93,7 +99,7 @@ fn notify_and_offline_payloads_match_field_by_field() {
         let topic = with_fields(&group(), json!({"topic": "t1", "setting": 8, "expire": 3600}));
         verifier.send_and_expect(topic, json!({"message_seq": 2}), [same(), same()]);
         verifier.send_and_expect(json!({"header": header(1, 0, 0)}), json!({"message_seq": 0}), [none(), same()]);
-        // The second uid of the stored id, as in the reference: here the sender's.
+        // Like upstream, the event uses the second uid of the stored channel ID, which here is the sender's.
         verifier.send_and_expect(json!({"header": header(0, 0, 1)}), same(), [with_channel_id("ann____cmd"), same()]);
         verifier.send_and_expect(json!({"from_uid": ""}), same(), [same(), json!({"from_uid": "____system"})]);
         let subscriber_command = |no_persist| json!({"header": header(no_persist, 0, 1), "channel_id": "", "channel_type": 0, "subscribers": ["bob"]});

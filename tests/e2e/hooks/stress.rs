@@ -1,4 +1,5 @@
-//! 10,000 messages while the receiver, a process of its own, is down, slow, erring and killed, and the server is killed ten times.
+//! Stress test for webhook delivery. Sends 10,000 messages and kills the server ten times. Meanwhile, the receiver runs
+//! in a separate process that is down, slow, failing or killed.
 
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -14,21 +15,25 @@ use wukong_tests::support::hooks::{GRPC, HOOK_TIMEOUT, HTTP, NOTIFY, OFFLINE, ne
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Server, wait_for};
 
-/// With this variable a test is the receiver: its port and how it does.
+/// If this variable is set, the test process acts as the receiver. The value is the port and the mode.
 const RECEIVER_ENV: &str = "STRESS_RECEIVER";
-/// What the receiver took, in its working directory: event, channel, seq and id of a message in each line.
+/// The file in the receiver's working directory that lists the accepted items. Each line has an event, a channel, a seq
+/// and a message ID.
 const JOURNAL_FILE: &str = "journal";
 const BURST_COUNT: usize = 200;
 const BURST_SIZE: usize = 50;
-/// The server is killed after so many bursts, and the receiver after so many: in the end each has met the other in every state.
+/// Number of bursts between kills of the server.
 const BURSTS_PER_SERVER_KILL: usize = 20;
+/// Number of bursts between kills of the receiver. It is coprime with `BURSTS_PER_SERVER_KILL`, so that server kills
+/// happen in different receiver modes.
 const BURSTS_PER_RECEIVER_KILL: usize = 7;
 const RECEIVER_MODES: [&str; 6] = ["healthy", "down", "slow", "failing", "healthy", "hanging"];
-/// Groups, and those of them that have a member who is offline.
+/// Number of groups.
 const GROUP_COUNT: usize = 20;
+/// Number of groups that have an offline member.
 const OFFLINE_GROUP_COUNT: usize = 4;
 
-/// Ids of messages by event, channel and seq.
+/// Message IDs by event, channel and seq.
 type MessageIds = BTreeMap<(String, String, u64), i64>;
 
 #[test]
@@ -45,13 +50,13 @@ fn grpc_events_survive_repeated_kills() {
     std::env::var(RECEIVER_ENV).map_or_else(|_| run_stress_test(test_name, GRPC), |config| run_receiver(&config));
 }
 
-/// Serves until it is killed, or its parent is gone.
+/// Runs the receiver until it is killed or its parent process exits.
 fn run_receiver(config: &str) {
     let (port, mode) = config.split_once(' ').unwrap();
     let reply = match mode {
         "failing" => Reply::Error,
         "slow" => Reply::Slow(Duration::from_millis(60)),
-        // It does the work, and is killed before it says so.
+        // The receiver records the items, but is killed before it responds.
         "hanging" => Reply::Slow(HOOK_TIMEOUT),
         _ => OK,
     };
@@ -68,7 +73,7 @@ fn run_receiver(config: &str) {
     io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
 }
 
-/// Gets `kill -9` when it is dropped.
+/// A receiver process, which is killed with SIGKILL on drop.
 struct ReceiverProcess(Child);
 
 impl ReceiverProcess {
@@ -91,7 +96,7 @@ impl Drop for ReceiverProcess {
     }
 }
 
-/// Gives the group of each client seq.
+/// Sends one burst of messages. Returns the group index for each client seq.
 fn send_burst(ann: &mut Connection, burst: usize) -> BTreeMap<u32, usize> {
     let send =
         |n: usize| (ann.send(&format!("g{}", n % GROUP_COUNT), 2, &n.to_string(), b"hi").unwrap(), n % GROUP_COUNT);
@@ -128,7 +133,7 @@ fn run_stress_test(test_name: &str, transport: &str) {
                 expected.insert((event.to_owned(), format!("g{group}"), ack.message_seq), ack.message_id);
             }
         }
-        // So that each state outlasts the server's longest pause.
+        // Make each receiver mode last longer than the server's maximum backoff.
         std::thread::sleep(Duration::from_millis(30));
     }
     drop(receiver);
@@ -149,7 +154,7 @@ struct DeliveryStats {
 fn count_deliveries(journal: &str, expected: &MessageIds, event_name: &str) -> DeliveryStats {
     let (mut stats, mut seen) = (DeliveryStats::default(), MessageIds::new());
     for line in journal.lines().filter(|line| line.starts_with(event_name)) {
-        // A kill may cut a line short; its call had no answer then.
+        // A kill may truncate a line. In that case, the receiver did not respond to the call.
         let [event, channel, seq, id, "end"] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let (seq, id): (u64, i64) = (seq.parse().unwrap(), id.parse().unwrap());
         let key = |seq| (event.to_owned(), channel.to_owned(), seq);
@@ -183,7 +188,11 @@ fn check_deliveries(test_name: &str, server: &Server, expected: &MessageIds) {
             "{}",
             server.api().get("/hooks").body
         );
-        assert!(stats.duplicates < stats.expected, "only what was under way at a kill comes again");
+        assert!(stats.duplicates < stats.expected, "only calls in flight during a kill may be repeated");
     }
-    assert_eq!(server.api().get("/hooks/dead_letters").json()["items"], json!([]), "an outage makes no dead letter");
+    assert_eq!(
+        server.api().get("/hooks/dead_letters").json()["items"],
+        json!([]),
+        "an outage must not create dead letters"
+    );
 }

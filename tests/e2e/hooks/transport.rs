@@ -1,4 +1,4 @@
-//! Addresses, secrets, connections and TLS (backend-integration 1.2, 1.8).
+//! Tests webhook addresses, secrets, connections and TLS (backend-integration 1.2, 1.8).
 
 use hmac::{Hmac, Mac};
 use serde_json::json;
@@ -30,7 +30,7 @@ fn http_calls_are_signed_and_keep_url_query_and_credentials() {
         assert_eq!(call.header("x-call-id") == calls[0].header("x-call-id"), call.text == calls[0].text);
     }
     let log = w.server.log();
-    assert!(log.contains("/q?*** is told of msg.notify, msg.offline, user.onlinestatus"), "{log}");
+    assert!(log.contains("/q?*** receives msg.notify, msg.offline, user.onlinestatus"), "{log}");
     assert!(["sesame", "hush", "pass%40", "pass@", "without TLS"].iter().all(|word| !log.contains(word)), "{log}");
 }
 
@@ -76,7 +76,7 @@ fn webhook_thread_has_lower_cpu_priority_than_interceptors() {
     assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
 }
 
-/// Whether any socket that called this port has not been closed by the caller.
+/// Returns `true` if any connection to `port` is still open on the client side.
 fn is_connected_to(port: u16) -> bool {
     const OPEN_STATES: [&str; 2] = ["01", "08"]; // ESTABLISHED, CLOSE_WAIT
     let remote = format!(":{port:04X}");

@@ -1,5 +1,7 @@
-//! A small server that answers as WuKongIM v2 does (http-api 4.8, 8.5, 16), with its oddities: `null` for empty lists, listings that lack
-//! some people and groups, and conversations that are not paged. It has no route that writes.
+//! A read-only fake of the WuKongIM v2 HTTP API (http-api 4.8, 8.5, 16), used as the source of imports.
+//!
+//! It reproduces upstream's quirks: empty lists are `null`, listings omit some users and groups, and conversations are
+//! not paginated.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -10,17 +12,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use wukong_tests::support::wait_for;
 
-pub const TOKEN: &str = "of the old server";
+pub const TOKEN: &str = "source token";
 const HOLD_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub struct SourceChannel {
-    /// Its flags ban and disband.
+    /// The `ban` and `disband` flags. `None` if the channel has no record.
     pub record: Option<(u8, u8)>,
-    /// The record was made by adding members, and is in no listing.
+    /// If `true`, listings omit the record. Upstream does this for records that were created by adding members.
     pub unlisted: bool,
-    /// Its messages are counted in the listing, and cannot be read.
+    /// If `true`, the listing counts the channel's messages, but reading them returns nothing.
     pub unreadable: bool,
+    /// The uids in the `subscribers`, `denylist` and `allowlist` lists, by list name.
     pub lists: BTreeMap<&'static str, Vec<&'static str>>,
     pub messages: Vec<Value>,
 }
@@ -28,14 +31,15 @@ pub struct SourceChannel {
 #[derive(Default)]
 pub struct SourceData {
     pub channels: BTreeMap<(String, u8), SourceChannel>,
-    /// Uid, flag, token.
+    /// The devices, as `(uid, device flag, token)`.
     pub devices: Vec<(String, u8, &'static str)>,
-    /// Uid, channel, its type, read position.
+    /// The read positions, as `(uid, channel ID, channel type, seq)`.
     pub read_positions: Vec<(&'static str, &'static str, u8, u64)>,
+    /// If `true`, node 2 is reported as offline.
     pub node_offline: bool,
-    /// Target and body of each request so far.
+    /// The target and body of each request received so far.
     pub requests: Vec<String>,
-    /// Requests with this text wait while it is set.
+    /// Requests that contain this text are blocked until the pattern changes.
     pub hold_pattern: Option<&'static str>,
     has_held_request: bool,
     last_id: i64,
@@ -55,7 +59,7 @@ impl SourceData {
             "client_msg_no": format!("n{n}"), "from_uid": from, "timestamp": 1_700_000_000 + n,
             "channel_type": kind, "payload": BASE64_STANDARD.encode(text),
         }));
-        messages.last_mut().expect("just added")
+        messages.last_mut().expect("the message was just added")
     }
 
     fn sync_messages(&self, body: &Value) -> Option<Value> {
@@ -120,14 +124,14 @@ impl SourceData {
 }
 
 fn seq(message: &Value) -> u64 {
-    message["message_seq"].as_u64().expect("a seq")
+    message["message_seq"].as_u64().expect("message_seq is a number")
 }
 
 fn url_decode(text: &str) -> String {
-    String::from_utf8(percent_encoding::percent_decode_str(text).collect()).expect("UTF-8")
+    String::from_utf8(percent_encoding::percent_decode_str(text).collect()).expect("valid UTF-8")
 }
 
-/// Newest first; each 600 rows were made at the same time.
+/// Returns one page of `rows`, newest first. Each run of 600 rows has the same creation time.
 fn paginate(mut rows: Vec<Value>, before: usize, limit: usize) -> Value {
     rows.iter_mut().enumerate().for_each(|(index, row)| row["created_at"] = json!(1_000 - index / 600));
     rows.retain(|row| before == 0 || row["created_at"].as_u64() < Some(before as u64));
@@ -136,7 +140,7 @@ fn paginate(mut rows: Vec<Value>, before: usize, limit: usize) -> Value {
     json!({"total": 0, "more": more, "data": (!rows.is_empty()).then_some(rows)})
 }
 
-/// It serves until the tests end.
+/// A handle to the fake server, which runs until the test process exits.
 #[derive(Clone)]
 pub struct FakeSource {
     pub addr: String,
@@ -145,9 +149,11 @@ pub struct FakeSource {
 
 impl FakeSource {
     pub fn start(data: SourceData) -> FakeSource {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let source =
-            FakeSource { addr: listener.local_addr().expect("bound").to_string(), data: Arc::new(data.into()) };
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bind a port");
+        let source = FakeSource {
+            addr: listener.local_addr().expect("get the local address").to_string(),
+            data: Arc::new(data.into()),
+        };
         let server = source.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -159,15 +165,15 @@ impl FakeSource {
     }
 
     pub fn data(&self) -> MutexGuard<'_, SourceData> {
-        self.data.lock().expect("no request has panicked")
+        self.data.lock().expect("mutex is not poisoned")
     }
 
-    /// Until a request is held.
+    /// Waits until a request is blocked by the hold pattern.
     pub fn wait_for_held_request(&self) {
-        wait_for("the request that is held", HOLD_TIMEOUT, || self.data().has_held_request.then_some(()));
+        wait_for("a held request", HOLD_TIMEOUT, || self.data().has_held_request.then_some(()));
     }
 
-    /// Lets go what is held, and holds these instead.
+    /// Releases the held requests, and from now on holds the requests that contain `pattern`.
     pub fn hold_requests(&self, pattern: Option<&'static str>) {
         let mut data = self.data();
         (data.hold_pattern, data.has_held_request) = (pattern, false);
@@ -182,7 +188,7 @@ impl FakeSource {
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let request = format!("{target} {body}");
         self.data().requests.push(request.clone());
-        wait_for("the end of a hold", HOLD_TIMEOUT, || {
+        wait_for("the request to be released", HOLD_TIMEOUT, || {
             let mut data = self.data();
             let is_held = data.hold_pattern.is_some_and(|pattern| request.contains(pattern));
             data.has_held_request |= is_held;

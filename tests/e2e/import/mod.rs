@@ -1,4 +1,4 @@
-//! `wukongim import`, from a stand-in for WuKongIM v2 into real servers (docs/operations/import.md).
+//! Tests `wukongim import` from a fake WuKongIM v2 server into real servers (docs/operations/import.md).
 
 mod fake_source;
 
@@ -15,7 +15,7 @@ use wukong_tests::support::{Api, Cluster, Options, Server, TempDir, wait_for};
 
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A run, which is killed when it is dropped.
+/// A `wukongim import` process, which is killed on drop.
 struct ImportProcess(Child);
 
 impl ImportProcess {
@@ -23,15 +23,15 @@ impl ImportProcess {
         let mut command = Command::new(server_binary());
         command.args(["import", "--from", &source.addr, "--to", to]).args(extra_args).current_dir(dir.path());
         command.env("WK_IMPORT_FROM_TOKEN", fake_source::TOKEN).stdout(Stdio::piped()).stderr(Stdio::piped());
-        ImportProcess(command.spawn().expect("it starts"))
+        ImportProcess(command.spawn().expect("start the import"))
     }
 
     fn assert_exit(mut self, code: i32, expected_texts: &[&str]) {
-        let status = wait_for("the end of the import", IMPORT_TIMEOUT, || self.0.try_wait().expect("a child"));
-        let output = std::io::read_to_string(self.0.stdout.take().expect("piped")).expect("text")
-            + &std::io::read_to_string(self.0.stderr.take().expect("piped")).expect("text");
+        let status = wait_for("the import to exit", IMPORT_TIMEOUT, || self.0.try_wait().expect("poll the process"));
+        let output = std::io::read_to_string(self.0.stdout.take().expect("piped")).expect("read the output")
+            + &std::io::read_to_string(self.0.stderr.take().expect("piped")).expect("read the output");
         assert_eq!(status.code(), Some(code), "{output}");
-        expected_texts.iter().for_each(|text| assert!(output.contains(text), "no {text:?} in:\n{output}"));
+        expected_texts.iter().for_each(|text| assert!(output.contains(text), "{text:?} not found in:\n{output}"));
     }
 }
 
@@ -50,7 +50,8 @@ fn set_stream(message: &mut Value, status: &str, text: &str) {
     }
 }
 
-/// Eve is banned, Dan is denied in the team, Fay has left it, and Cid has no token.
+/// Starts a source with sample data. `eve` is banned, `dan` is on the denylist of `team`, `fay` has left `team`, and
+/// `cid` has no token.
 fn start_sample_source(team_messages: usize) -> FakeSource {
     let mut data = SourceData::default();
     let devices = [("ann", 0, "a0"), ("ann", 1, "a1"), ("bob", 0, "b0"), ("eve", 0, "e0"), ("fay", 0, "")];
@@ -68,12 +69,12 @@ fn start_sample_source(team_messages: usize) -> FakeSource {
     empty_group.lists = [("subscribers", vec!["cid", "ann"]), ("allowlist", vec!["ann"])].into();
     data.channel("closed", 2).record = Some((1, 1));
     data.add_message("closed", 2, "ann", "before a gap")["topic"] = json!("gaps");
-    data.add_message("closed", 2, "ann", "behind it")["message_seq"] = json!(5);
+    data.add_message("closed", 2, "ann", "after a gap")["message_seq"] = json!(5);
     for _ in 0..2 {
         data.add_message("ann@bob", 1, "ann", "sent twice")["client_msg_no"] = json!("same");
     }
     data.add_message("ann@bob", 1, "ann", "")["client_msg_no"] = json!("");
-    set_stream(data.add_message("ann@bob", 1, "ann", "…"), "closed", "a whole answer");
+    set_stream(data.add_message("ann@bob", 1, "ann", "…"), "closed", "a complete reply");
     set_stream(data.add_message("ann@bot", 11, "bot", "…"), "open", "half");
     data.add_message("____system@bob", 1, "", "welcome");
     data.add_message("team____cmd", 2, "", "a command");
@@ -87,7 +88,7 @@ fn options() -> Options {
 }
 
 fn column(rows: &Value, name: &str) -> Value {
-    rows.as_array().unwrap_or_else(|| panic!("no list: {rows}")).iter().map(|row| row[name].clone()).collect()
+    rows.as_array().unwrap_or_else(|| panic!("not an array: {rows}")).iter().map(|row| row[name].clone()).collect()
 }
 
 fn login_refusal(server: &Server, uid: &str, device_flag: u8, token: &str) -> Option<ReasonCode> {
@@ -98,7 +99,7 @@ fn login_refusal(server: &Server, uid: &str, device_flag: u8, token: &str) -> Op
     }
 }
 
-/// As a client would: the reason, and the seq.
+/// Sends a message with the permission checks that apply to a client. Returns the reason code and the seq.
 fn send(api: &Api, from: &str, to: &str, kind: u8) -> (u64, u64) {
     let body = json!({"from_uid": from, "channel_id": to, "channel_type": kind, "payload": "eA==", "check": true});
     let response = api.post("/message/send", &body).json();
@@ -155,7 +156,7 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
         source.wait_for_held_request();
         ImportProcess::start(&source, &to, &dir, &[]).assert_exit(1, &["another import has it open"]);
     }
-    ImportProcess::start(&source, &format!("http://{to}"), &dir, &[]).assert_exit(1, &["name another --state"]);
+    ImportProcess::start(&source, &format!("http://{to}"), &dir, &[]).assert_exit(1, &["pass a different --state"]);
 
     source.data().requests.clear();
     source.hold_requests(Some("\"start_message_seq\":1001"));
@@ -166,7 +167,7 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     server.launch();
     source.wait_for_held_request();
     drop(retrying);
-    assert_eq!(send(&server.api(), "eve", "ann", 1), (19, 0), "a ban is there before tokens are looked at");
+    assert_eq!(send(&server.api(), "eve", "ann", 1), (19, 0), "bans must be imported before tokens");
     let is_repeated = |r: &&String| r.contains("/cluster/users") || r.contains("\"team\"") && r.contains("_seq\":1}");
     assert_eq!(source.data().requests.iter().find(is_repeated), None);
 
@@ -175,14 +176,14 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     source.wait_for_held_request();
     server.kill9();
     source.hold_requests(None);
-    without_retries.assert_exit(1, &["--to", "the same command goes on"]);
+    without_retries.assert_exit(1, &["--to", "run the same command again"]);
     server.launch();
     ImportProcess::start(&source, &to, &dir, &[])
-        .assert_exit(0, &["Going on", "7 people, 6 channels, 2111 messages. No differences."]);
+        .assert_exit(0, &["Resuming the import", "7 users, 6 channels, 2111 messages. No differences."]);
     assert_sample_imported(&source, &server);
     server.sigterm();
     let check_output =
-        Command::new(server_binary()).arg("check-data").arg(server.data_dir()).output().expect("it runs");
+        Command::new(server_binary()).arg("check-data").arg(server.data_dir()).output().expect("run check-data");
     assert!(check_output.status.success(), "{check_output:?}");
 }
 
@@ -204,14 +205,17 @@ fn import_is_exactly_once_when_cluster_leader_is_killed() {
 fn second_run_imports_changes_and_keeps_bans() {
     let (source, dir, server) = (start_sample_source(10), TempDir::new(), Server::start(options()));
     let (to, api) = (server.http(), server.api());
-    // The channels are copied by then.
+    // The channels are already copied when the importer requests devices.
     source.hold_requests(Some("devices?uid=ann"));
     let first = ImportProcess::start(&source, &to, &dir, &[]);
     source.wait_for_held_request();
     source.data().add_message("closed", 2, "eve", "late");
     source.data().channel("team", 2).lists.insert("subscribers", vec!["ann", "bob", "dan", "gus"]);
     source.hold_requests(None);
-    first.assert_exit(3, &["messages behind 5: import once more", "\"gus\" is in its subscribers at only one"]);
+    first.assert_exit(
+        3,
+        &["new messages after seq 5; run the import again", "\"gus\" is in its subscribers on only one"],
+    );
 
     source.data().devices[2].2 = "";
     source.data().channel("team", 2).record = Some((0, 1));
@@ -227,7 +231,7 @@ fn second_run_imports_changes_and_keeps_bans() {
     source.data().channel("eve", 1).record = Some((0, 0));
     source.data().channel("team", 2).messages[3]["payload"] = json!("eA==");
     ImportProcess::start(&source, &to, &dir, &[])
-        .assert_exit(3, &["\"eve\": ban is 1, and 0 at the old", "message 4 differs"]);
+        .assert_exit(3, &["\"eve\": ban is 1 on the target server but 0 on the source", "message 4 differs"]);
 }
 
 #[test]
@@ -238,9 +242,10 @@ fn resumed_run_imports_changes_made_since_it_was_killed() {
     source.wait_for_held_request();
     drop(killed);
     source.hold_requests(None);
-    source.data().add_message("founded since", 2, "ann", "hello");
+    source.data().add_message("created later", 2, "ann", "hello");
     source.data().devices[2].2 = "";
-    ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &["Going on", "No differences."]);
+    ImportProcess::start(&source, &server.http(), &dir, &[])
+        .assert_exit(0, &["Resuming the import", "No differences."]);
     assert_same_messages(&source, &server.api());
     assert!(login_refusal(&server, "bob", 0, "b0").is_some());
 }
@@ -269,8 +274,12 @@ fn skipped_users_unreadable_messages_and_system_uids_are_reported() {
     data.add_message("g", 2, "bob", "unreadable");
     data.channel("g", 2).unreadable = true;
     assert_eq!(server.api().post("/user/systemuids_add", &json!({"uids": ["boss"]})).status, 200);
-    let expected_texts =
-        ["\"ann@example.org\": given up", "gives none behind 0", "\"boss\": a system account", "above: 3."];
+    let expected_texts = [
+        "\"ann@example.org\": skipped",
+        "returns no messages after seq 0",
+        "\"boss\": is a system account",
+        "above): 3.",
+    ];
     ImportProcess::start(&FakeSource::start(data), &server.http(), &dir, &[]).assert_exit(3, &expected_texts);
 }
 
@@ -285,8 +294,13 @@ fn unimportable_items_are_reported_and_do_not_block_others() {
     data.add_message("ann@bob", 1, "ann", "one");
     data.add_message("ann@bob", 1, "ann", "two");
     assert_eq!(send(&server.api(), "bob", "ann", 1), (1, 1));
-    let expected_texts =
-        ["\"a#b\": given up", "masks the token", "message 2 is left out", "message 1 of its own", "above: 4."];
+    let expected_texts = [
+        "\"a#b\": skipped",
+        "masks the token",
+        "message 2 was skipped",
+        "message 1 on the target server did not come from the source",
+        "above): 4.",
+    ];
     ImportProcess::start(&FakeSource::start(data), &server.http(), &dir, &[]).assert_exit(3, &expected_texts);
     let seqs = |id, kind| server.api().channel_messages("ann", id, kind, 1).iter().map(|m| m.seq).collect::<Vec<_>>();
     assert_eq!((seqs("long", 2), seqs("bob", 1)), (vec![1, 3, 4, 5, 6, 7], vec![1]));
@@ -298,10 +312,10 @@ fn dry_run_prints_counts_and_setup_errors_are_explained() {
     let (source, dir) = (FakeSource::start(SourceData::default()), TempDir::new());
     source.data().devices = (0..1_300).map(|n| (format!("u{n}"), 0, "t")).collect();
     let import = |extra_args| ImportProcess::start(&source, &source.addr, &dir, extra_args);
-    import(&["--dry-run"]).assert_exit(0, &["cannot tell", "send_ban", "1300 people, 0 channels"]);
+    import(&["--dry-run"]).assert_exit(0, &["API does not expose them", "send_ban", "1300 users, 0 channels"]);
     import(&["--from-token", "wrong"]).assert_exit(1, &["with --from-token"]);
-    import(&["--to-token", fake_source::TOKEN]).assert_exit(1, &["--to must name"]);
+    import(&["--to-token", fake_source::TOKEN]).assert_exit(1, &["--to must be the HTTP API address"]);
     source.data().node_offline = true;
-    import(&[]).assert_exit(1, &["node 2 of the old server is offline"]);
-    assert_eq!(std::fs::read_dir(dir.path()).expect("a folder").count(), 0);
+    import(&[]).assert_exit(1, &["node 2 of the source server is offline"]);
+    assert_eq!(std::fs::read_dir(dir.path()).expect("list the directory").count(), 0);
 }

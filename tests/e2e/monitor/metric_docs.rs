@@ -1,4 +1,4 @@
-//! The metrics of a real node against the list in docs/operations/operating.md.
+//! Compares the metrics of a real node with the list in docs/operations/operating.md.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,6 +25,6 @@ fn metric_names_types_and_labels_match_docs() {
     let (undocumented, not_served) = (&served_metrics() - &documented, &documented - &served_metrics());
     assert!(
         undocumented.is_empty() && not_served.is_empty(),
-        "docs/operations/operating.md lacks {undocumented:?}, and wrongly has {not_served:?}"
+        "docs/operations/operating.md is out of date; undocumented: {undocumented:?}; not served: {not_served:?}"
     );
 }

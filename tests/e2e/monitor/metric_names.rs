@@ -16,7 +16,7 @@ fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// The selectors of a PromQL expression, each as its metric name and the label matchers between its braces.
+/// Returns the selectors of a PromQL expression, each as its metric name and the label matchers between its braces.
 fn selectors(expr: &str) -> Vec<(&str, &str)> {
     let (mut rest, mut found) = (expr, Vec::new());
     while let Some(start) = rest.find(|c: char| is_word_char(c) || c == '[') {
@@ -41,7 +41,7 @@ fn selectors(expr: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// Whether a real node serves the metric `name`, with the label values of all `label="value"` matchers.
+/// Returns `true` if a real node serves the metric `name` with the label values of all `label="value"` matchers.
 fn is_served(name: &str, matchers: &str) -> bool {
     let labels: Vec<&str> = matchers.split(',').map(str::trim).filter(|m| m.contains("=\"")).collect();
     // A counter or gauge can be declared without any series, for example one per interceptor if none is configured.

@@ -1,4 +1,5 @@
-//! What operators see of real servers (docs/operations/monitoring.md): figures, health, history, the trail and traces.
+//! Tests the monitoring of real servers: metrics, health, history, the timeline and traces
+//! (docs/operations/monitoring.md).
 
 mod metric_docs;
 mod metric_names;

@@ -1,4 +1,4 @@
-//! Figures, health and history.
+//! Tests metrics, health and history, as reported by `/metrics`, `/varz`, `/stats` and `/stats/history`.
 
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime};
@@ -21,7 +21,7 @@ fn unix_seconds() -> u64 {
 fn metrics_varz_and_stats_report_same_counts() {
     let server = Server::start(options());
     let idle = wait_for_json(&server, "/stats", |stats| stats["health"]["state"] == "ok");
-    assert_eq!(idle["health"]["message"], "All is well.");
+    assert_eq!(idle["health"]["message"], "The server is healthy.");
     assert!(idle["metrics"]["sendack_p99_ms"].is_null() && idle["metrics"]["sends_per_second"] == 0.0, "{idle}");
 
     create_group(&server, json!(["ann", "bob", "cat"]));
@@ -41,7 +41,7 @@ fn metrics_varz_and_stats_report_same_counts() {
     ] {
         assert_eq!(metric(&server, name), count, "{name}");
     }
-    // The server cannot have measured more than its clients waited.
+    // The latency that the server measures cannot exceed the time that the clients waited.
     for (name, concurrency) in [("wukongim_sendack_seconds_sum", 1.0), ("wukongim_recv_seconds_sum", 2.0)] {
         let sum = metric(&server, name);
         assert!(0.0 < sum && sum < concurrency * started.elapsed().as_secs_f64(), "{name} {sum}");
@@ -90,7 +90,7 @@ fn history_survives_crash_and_shows_gap_for_downtime() {
 #[test]
 fn cluster_stats_are_aggregated_and_report_unreachable_nodes() {
     let mut cluster = Cluster::start(&options());
-    let [node1, node2, node3] = &mut cluster.nodes[..] else { panic!("three nodes") };
+    let [node1, node2, node3] = &mut cluster.nodes[..] else { panic!("expected three nodes") };
     wait_for_json(node1, "/stats", |stats| stats["health"]["state"] == "ok");
     create_group(node1, json!(["ann"]));
     let mut clients = [connect(node1, "x"), connect(node2, "y"), connect(node3, "z")];
@@ -111,7 +111,10 @@ fn cluster_stats_are_aggregated_and_report_unreachable_nodes() {
     let health = &wait_for_json(node1, "/stats", |stats| {
         stats["health"]["state"] == "degraded" && list(&stats["nodes"]).len() == 2
     })["health"];
-    assert_eq!(health["message"], format!("Node {killed_id} cannot be reached."));
+    assert_eq!(
+        health["message"],
+        format!("Node {killed_id}: unreachable. Check that it is running and that other nodes can reach it.")
+    );
     assert_eq!(
         wait_for_json(node1, HISTORY_PATH, |history| history["unreachable"] == json!([killed_id]))["refusals"],
         non_member_refusals(2)

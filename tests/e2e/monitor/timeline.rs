@@ -1,4 +1,4 @@
-//! The trail of messages and people, and the traces that are made of it.
+//! Tests the timeline of messages and users, and the traces that are built from it.
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value::IntValue;
@@ -14,14 +14,14 @@ use wukong_tests::support::monitor::{
 };
 use wukong_tests::support::{Cluster, Options, Server, wait_for};
 
-/// Whether some step has all these members.
+/// Returns `true` if some step in `timeline` has all the fields of `pattern`.
 fn has_step(timeline: &Value, pattern: &Value) -> bool {
     list(&timeline["steps"])
         .iter()
         .any(|step| pattern.as_object().unwrap().iter().all(|(name, value)| step[name] == *value))
 }
 
-/// The trail, as soon as it has all these steps.
+/// Polls the timeline until it has a match for every pattern in `steps`, and returns it.
 fn wait_for_steps(server: &Server, query: &str, steps: Value) -> Value {
     wait_for_json(server, &format!("/timeline?limit=2000&{query}"), |timeline| {
         list(&steps).iter().all(|pattern| has_step(timeline, pattern))
@@ -41,7 +41,8 @@ fn tracing_options(backend: &Sink, collector: &Sink) -> Options {
         .arg("--trace-follow=debug-")
 }
 
-/// Ann writes, Bob acknowledges, Cat does not, Dan is away, and the back end is down at first. Returns the id of the message.
+/// Sends a group message, checks its timeline, and returns its ID. `bob` acknowledges the message, `cat` does not,
+/// `dan` is offline, and the backend fails at first.
 fn send_and_check_timeline([node1, node2, node3]: [&Server; 3], backend: &Sink) -> i64 {
     create_group(node1, json!(["ann", "bob", "cat", "dan"]));
     let (mut ann, mut bob, cat) = (connect(node1, "ann"), connect(node2, "bob"), connect(node3, "cat"));
@@ -144,7 +145,7 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     let mut client = connect(&server, "u0");
     send_to_group(&mut client, "first");
     let first = wait_for_steps(&server, "client_msg_no=first", json!([{"step": "offline", "uid": "u89"}]));
-    // Each leaves 89 steps of some 270 bytes.
+    // Each message adds 89 steps of about 270 bytes.
     let msg_no = |n: u32| format!("{n:0250}");
     for n in 0..10 {
         send_to_group(&mut client, &msg_no(n));
@@ -159,8 +160,8 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     assert!(newest["more"] == true && newest["steps"][0]["client_msg_no"] == msg_no(9), "{newest}");
 
     create_group(&server, (0..150).map(|n| format!("u{n}")).collect());
-    send_to_group(&mut client, "crowd");
-    wait_for_steps(&server, "client_msg_no=crowd&uid=u7", json!([{"step": "offline", "uid": "", "count": 149}]));
+    send_to_group(&mut client, "large");
+    wait_for_steps(&server, "client_msg_no=large&uid=u7", json!([{"step": "offline", "uid": "", "count": 149}]));
 }
 
 #[test]

@@ -1,9 +1,11 @@
-//! What a power cut leaves of a data directory, after the log of `shim.c`.
+//! Simulates the effect of a power loss on a data directory, using the sync log that `shim.c` writes.
 //!
-//! Every file is cut to the length it had when its last sync began; one that was never synced becomes empty. A file whose
-//! name was not yet in its folder when that folder was last synced is gone altogether, as POSIX allows, and so are folders.
-//! Not modelled: data written over older data in place (only the server's `floor` does that, and its content is
-//! checksummed), and deleted files that come back.
+//! Each file is truncated to the length that it had when its last sync started. A file that was never synced becomes
+//! empty. A file or directory is removed if it did not exist when its parent directory was last synced, as POSIX
+//! allows.
+//!
+//! Two effects are not modeled: lost in-place overwrites (only the checksummed `floor` file is written that way), and
+//! deleted files that reappear.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -13,13 +15,13 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
-/// Inode and time of birth.
+/// Identifies a file by its inode number and its creation time in nanoseconds since the Unix epoch.
 type FileId = (u64, u64);
 
-/// The preloaded library, compiled on first use.
+/// Returns the path of the `LD_PRELOAD` library, and compiles it on first use.
 ///
 /// # Panics
-/// There is no C compiler, or it does not like the source.
+/// Panics if there is no C compiler or the compilation fails.
 pub fn shim_path() -> &'static Path {
     static SHIM: OnceLock<PathBuf> = OnceLock::new();
     SHIM.get_or_init(compile_shim)
@@ -35,20 +37,22 @@ fn compile_shim() -> PathBuf {
         .arg(&temp_path)
         .arg(&source)
         .output()
-        .unwrap_or_else(|e| panic!("the C compiler '{compiler}' does not start ({e}): apt-get install gcc, or set CC"));
+        .unwrap_or_else(|e| panic!("failed to run the C compiler '{compiler}': {e}; install gcc or set CC"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    fs::rename(&temp_path, &library).expect("the library gets its name");
+    fs::rename(&temp_path, &library).expect("rename the library");
     library
 }
 
-/// What the cut took.
+/// The amount of data that a simulated power loss discarded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LossStats {
+    /// Number of bytes removed from the truncated files.
     pub bytes: u64,
     pub files_truncated: usize,
     pub files_removed: usize,
 }
 
+/// The length of each file and the entries of each directory at its last sync.
 #[derive(Debug, Default)]
 struct SyncedState {
     lengths: HashMap<FileId, u64>,
@@ -65,24 +69,24 @@ fn parse_sync_log(log: &str) -> SyncedState {
         let inode = words.next().and_then(|w| w.parse().ok());
         let created = words.next().and_then(|w| w.replace('.', "").parse().ok());
         let (Some(inode), Some(created)) = (inode, created) else {
-            panic!("a line of the shim's log is not understood: {line:?}");
+            panic!("malformed line in the sync log: {line:?}");
         };
         if kind == Some("D") {
             synced.dir_entries.insert((inode, created), names.map(str::to_owned).collect());
         } else {
-            let length = words.next().and_then(|w| w.parse().ok()).expect("a length");
+            let length = words.next().and_then(|w| w.parse().ok()).expect("parse the file length");
             synced.lengths.insert((inode, created), length);
         }
     }
     synced
 }
 
-/// Cuts everything below `folder`, whose own name counts as safe.
+/// Discards all data under `dir` that was not synced according to `log`. `dir` itself is never removed.
 ///
 /// # Panics
-/// The file system does not do what it is told, or knows no time of birth.
+/// Panics on an I/O error, or if the file system does not record creation times.
 pub fn discard_unsynced(dir: &Path, log: &Path) -> LossStats {
-    let log = fs::read(log).expect("the shim wrote its log");
+    let log = fs::read(log).expect("read the sync log");
     let mut stats = LossStats::default();
     discard_unsynced_in_dir(dir, &parse_sync_log(&String::from_utf8_lossy(&log)), &mut stats);
     stats
@@ -90,32 +94,36 @@ pub fn discard_unsynced(dir: &Path, log: &Path) -> LossStats {
 
 fn discard_unsynced_in_dir(dir: &Path, synced: &SyncedState, stats: &mut LossStats) {
     let dir_entries = synced.dir_entries.get(&file_id(dir));
-    for entry in fs::read_dir(dir).expect("a folder").flatten() {
+    for entry in fs::read_dir(dir).expect("list the directory").flatten() {
         let path = entry.path();
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_dir = entry.file_type().expect("a type").is_dir();
+        let is_dir = entry.file_type().expect("get the file type").is_dir();
         if !dir_entries.is_some_and(|dir_entries| dir_entries.contains(&name)) {
             stats.files_removed += 1;
             let result = if is_dir { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            result.expect("a file is removed");
+            result.expect("remove an unsynced file");
         } else if is_dir {
             discard_unsynced_in_dir(&path, synced, stats);
         } else {
-            let length = entry.metadata().expect("a size").len();
+            let length = entry.metadata().expect("get the file size").len();
             let synced_length = synced.lengths.get(&file_id(&path)).copied().unwrap_or(0);
             if synced_length < length {
                 stats.bytes += length - synced_length;
                 stats.files_truncated += 1;
-                File::options().write(true).open(&path).and_then(|f| f.set_len(synced_length)).expect("a file is cut");
+                File::options()
+                    .write(true)
+                    .open(&path)
+                    .and_then(|f| f.set_len(synced_length))
+                    .expect("truncate the file");
             }
         }
     }
 }
 
 fn file_id(path: &Path) -> FileId {
-    let meta = fs::metadata(path).expect("it is there");
-    let created = meta.created().expect("this file system knows when a file was made");
-    let created = created.duration_since(UNIX_EPOCH).expect("after 1970");
+    let meta = fs::metadata(path).expect("get the file metadata");
+    let created = meta.created().expect("the file system records creation times");
+    let created = created.duration_since(UNIX_EPOCH).expect("the file was created after 1970");
     (meta.ino(), created.as_nanos() as u64)
 }
 

@@ -1,7 +1,9 @@
-//! A power cut loses nothing that was acknowledged. kill -9 alone cannot show that: the page cache survives it. So what was
-//! not synced is cut away after the kill, and with syncing switched off the same test must find losses.
+//! Tests that a power loss does not lose acknowledged messages.
 //!
-//! `POWER_LOSS_ROUNDS` is the number of cuts in a row (3 if not set).
+//! `kill -9` alone cannot show this, because the page cache survives it. The test therefore discards all unsynced data
+//! after the kill. A control test disables syncing and must detect data loss.
+//!
+//! `POWER_LOSS_ROUNDS` sets the number of consecutive power losses (default: 3).
 
 mod disk;
 mod sender;
@@ -18,11 +20,12 @@ use wukong_tests::support::{
 };
 
 const PAIRS: usize = 4;
+/// Maximum number of power losses in the control test.
 const CONTROL_ROUNDS: usize = 3;
 
 struct World {
     server: Server,
-    /// Where the shim writes; not in the server's own folder.
+    /// The log that the shim writes. It is outside the server's directory.
     sync_log: PathBuf,
     _log_dir: TempDir,
     senders: Vec<Sender>,
@@ -45,7 +48,7 @@ impl World {
         }
     }
 
-    /// Lets all talk, cuts the power at some moment, and makes the disk look like it.
+    /// Runs all senders, kills the server at a random time, and discards its unsynced data.
     fn send_until_power_loss(&mut self) -> LossStats {
         let addr = self.server.tcp();
         let round_state = RoundState::default();
@@ -53,7 +56,7 @@ impl World {
             for sender in &mut self.senders {
                 scope.spawn(|| sender.run(&addr, &round_state));
             }
-            wait_for("everybody to talk", TIMEOUT, || {
+            wait_for("an ack for every sender", TIMEOUT, || {
                 (round_state.active_senders.load(Ordering::Relaxed) == PAIRS * 2).then_some(())
             });
             std::thread::sleep(Duration::from_millis(100 + u64::from(u16::from_be_bytes(random())) % 900));
@@ -62,6 +65,7 @@ impl World {
         disk::discard_unsynced(&self.server.data_dir(), &self.sync_log)
     }
 
+    /// Resends the unacknowledged messages and waits for their acks.
     fn drain(&mut self) {
         let addr = self.server.tcp();
         let round_state = RoundState::default();
@@ -88,11 +92,14 @@ impl World {
     }
 }
 
-/// What was delivered must be stored, as it was delivered: delivery comes after the commit.
+/// Describes each received message that is not stored exactly as it was delivered. There must be none, because the
+/// server delivers a message only after it is committed.
 fn find_unstored(received: &[StoredMessage], stored: &[StoredMessage]) -> Vec<String> {
     let by_id: HashMap<i64, &StoredMessage> = stored.iter().map(|s| (s.id, s)).collect();
     let missing = received.iter().filter(|r| by_id.get(&r.id) != Some(r));
-    missing.map(|r| format!("delivered, but not stored so: {} seq {} of {}", r.id, r.seq, r.from)).collect()
+    missing
+        .map(|r| format!("message {} (seq {}, from {}) is not stored as it was delivered", r.id, r.seq, r.from))
+        .collect()
 }
 
 #[test]
@@ -107,17 +114,17 @@ fn acked_messages_survive_power_loss() {
         total_loss.files_removed += loss.files_removed;
         world.server.launch();
         let report = world.check_consistency();
-        report.assert_clean(&format!("after power cut {round}"));
-        assert!(report.acked > acked, "round {round} acknowledged nothing");
+        report.assert_clean(&format!("after power loss {round}"));
+        assert!(report.acked > acked, "no message was acknowledged in round {round}");
         acked = report.acked;
     }
     world.drain();
     let report = world.check_consistency();
-    report.assert_clean("in the end");
+    report.assert_clean("after draining");
     let sent: usize = world.senders.iter().map(|sender| sender.log.sent.len()).sum();
-    assert_eq!((report.acked, report.stored), (sent, sent), "each message is stored once");
+    assert_eq!((report.acked, report.stored), (sent, sent), "each message must be stored exactly once");
     println!(
-        "power cut: {rounds} rounds; {report}; cut {} bytes of {} files, {} files gone",
+        "power loss: {rounds} rounds; {report}; truncated {} bytes from {} files, removed {} files",
         total_loss.bytes, total_loss.files_truncated, total_loss.files_removed
     );
 }
@@ -129,8 +136,8 @@ fn data_loss_is_detected_when_sync_is_disabled() {
         let loss = world.send_until_power_loss();
         if let Err(error) = world.server.try_launch() {
             let log = world.server.log();
-            assert!(log.contains("damaged"), "{error}\n{}", world.server.log_tail());
-            println!("control: {loss:?}; refused to start in round {round}: it knows that data is missing");
+            assert!(log.contains("corrupt"), "{error}\n{}", world.server.log_tail());
+            println!("control: {loss:?}; the server detected data loss and did not start in round {round}");
             return;
         }
         let report = world.check_consistency();
@@ -139,5 +146,5 @@ fn data_loss_is_detected_when_sync_is_disabled() {
             return;
         }
     }
-    panic!("without a single sync nothing was lost in {CONTROL_ROUNDS} power cuts: this test sees nothing");
+    panic!("no data loss was detected in {CONTROL_ROUNDS} power losses with sync disabled; the test is ineffective");
 }

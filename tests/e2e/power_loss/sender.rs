@@ -1,4 +1,4 @@
-//! A user who keeps sending until the server is gone, and remembers what the server promised.
+//! A client that sends messages until the server is killed, and records the acks and deliveries.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -7,24 +7,24 @@ use wukong_client::{Event, Login, OutgoingMessage, sys};
 use wukong_proto::{Flags, ReasonCode, Text};
 use wukong_tests::support::{SenderLog, SentMessage, StoredMessage, TIMEOUT};
 
-/// Sent and not yet acknowledged, at most.
+/// Maximum number of unacknowledged messages.
 const UNACKED_MAX: usize = 6;
-/// Between two new messages; keeps the books short.
+/// Minimum time between new messages. It limits the number of messages to check.
 const SEND_INTERVAL: Duration = Duration::from_millis(4);
 
 pub struct Sender {
     pub log: SenderLog,
     peer: String,
-    /// What was delivered: id, seq and name of the message, and who sent it.
+    /// The messages that were delivered to this user.
     pub received: Vec<StoredMessage>,
 }
 
-/// How long talkers go on.
+/// State that all senders share during one round.
 #[derive(Default)]
 pub struct RoundState {
-    /// No new messages; ends when all are acknowledged.
+    /// If `true`, senders create no new messages and stop when all their messages are acknowledged.
     pub draining: AtomicBool,
-    /// Talkers that have had an acknowledgement in this session.
+    /// Number of senders that have received an ack in this round.
     pub active_senders: AtomicUsize,
 }
 
@@ -33,7 +33,8 @@ impl Sender {
         Sender { log: SenderLog::new(uid), peer: peer.to_owned(), received: Vec::new() }
     }
 
-    /// Connects, sends again what has no answer yet, and talks until the connection ends or all is settled.
+    /// Connects, resends the unacknowledged messages, and sends new ones. Returns when the connection closes or
+    /// draining is complete.
     pub fn run(&mut self, addr: &str, round_state: &RoundState) {
         let mut client = self.connect(addr);
         let mut unacked: Vec<usize> =
@@ -59,10 +60,14 @@ impl Sender {
             match client.recv(SEND_INTERVAL) {
                 Ok(Some(Event::SendAck(ack))) => {
                     let index = ack.client_seq as usize - 1;
-                    assert_eq!(ack.reason, ReasonCode::SUCCESS, "{}'s message {index} is refused", self.log.uid);
+                    assert_eq!(ack.reason, ReasonCode::SUCCESS, "{}'s message {index} was rejected", self.log.uid);
                     let id_and_seq = (ack.message_id, ack.message_seq);
                     let sent = &mut self.log.sent[index];
-                    assert!(sent.ack.is_none_or(|a| a == id_and_seq), "{:?}, then {id_and_seq:?}", sent.ack);
+                    assert!(
+                        sent.ack.is_none_or(|a| a == id_and_seq),
+                        "ack changed from {:?} to {id_and_seq:?}",
+                        sent.ack
+                    );
                     sent.ack = Some(id_and_seq);
                     unacked.retain(|other| *other != index);
                     if !counted {
@@ -105,7 +110,7 @@ impl Sender {
 
     fn new_message(&mut self) -> usize {
         let index = self.log.sent.len();
-        // Every now and then one of a size that the database keeps in files of their own.
+        // Every 16th payload is large enough to be stored in a blob file.
         let padding = "#".repeat(if index % 16 == 15 { 6_000 } else { index * 37 % 300 });
         let payload = format!(r#"{{"type":1,"content":"{} {index} {padding}"}}"#, self.log.uid);
         let client_msg_no = sys::new_msg_no();

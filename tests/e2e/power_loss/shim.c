@@ -1,16 +1,17 @@
 /*
- * Preloaded into the server by the power-cut test: writes down what a power cut would leave.
+ * An LD_PRELOAD library for the power loss test. It records which data would survive a power loss.
  *
- * One line for each fsync or fdatasync that succeeded, in the file named by POWER_LOSS_LOG:
+ * Each successful fsync or fdatasync appends one line to the file that POWER_LOSS_LOG names:
  *
- *     F <device> <inode> <birth> <length>             a file, and how long it was when the sync began
- *     D <device> <inode> <birth>\t<name>\t<name>...   a folder, and what was in it when the sync began
+ *     F <device> <inode> <birth> <length>             a file, and its length when the sync started
+ *     D <device> <inode> <birth>\t<name>\t<name>...   a directory, and its entries when the sync started
  *
- * Files are known by inode and time of birth, so that renaming them changes nothing. The line is in the log before the
- * caller learns that the sync is done; so whatever was promised because of it is covered.
+ * Files are identified by inode and birth (creation) time, so renames have no effect. The line is written before the
+ * sync call returns, so the log covers every write that the server acknowledged after that sync.
  *
- * sync_file_range makes nothing durable (no metadata, no cache of the disk) and is not written down; neither are msync and
- * O_SYNC, which this server does not use. What was not synced counts as lost, so leaving them out errs on the strict side.
+ * sync_file_range is not logged, because it flushes neither metadata nor the disk cache. msync and O_SYNC are not
+ * logged either; the server does not use them. Data that is not in the log counts as lost, so these omissions can only
+ * make the test stricter.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -35,8 +36,11 @@ __attribute__((constructor)) static void start(void) {
     if (log_fd < 0 || !real_fsync || !real_fdatasync) abort();
 }
 
-/* The line for what fd is now; NULL if it is neither file nor folder. To be freed. */
-static char *line_of(int fd, size_t *len) {
+/*
+ * Returns the log line for the current state of fd, or NULL if fd is neither a regular file nor a directory.
+ * The caller must free the line.
+ */
+static char *format_log_line(int fd, size_t *len) {
     struct statx st;
     char *line = NULL;
     FILE *out;
@@ -65,7 +69,7 @@ static char *line_of(int fd, size_t *len) {
 
 static int sync_and_log(int (*real)(int), int fd) {
     size_t len = 0;
-    char *line = line_of(fd, &len);
+    char *line = format_log_line(fd, &len);
     int result = real(fd);
     int error = errno;
     if (result == 0 && line && write(log_fd, line, len) != (ssize_t)len) abort();

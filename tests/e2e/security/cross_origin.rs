@@ -1,5 +1,5 @@
-//! What a web page that a developer opens can do to a server on the same machine: a browser sends its requests here, and says whose they
-//! are.
+//! Tests that a web page cannot attack a server that runs on the same host as the browser. The tests send the `Origin`,
+//! `Host` and `Sec-Fetch-*` headers that a browser would send.
 
 use serde_json::json;
 use std::io::{Read, Write};
@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use wukong_tests::server_binary;
 use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT};
 
-/// Every route that reads or changes something.
+/// The routes that read or change data.
 const ROUTES: &[(&str, &str)] = &[
     ("POST", "/message/send"),
     ("POST", "/message/sendbatch"),
@@ -68,7 +68,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("GET", "/nothing"),
 ];
 
-/// What a page would like to do: each route takes from it what it knows.
+/// Returns a malicious request body with fields for many routes. Each route ignores the fields that it does not know.
 fn attack_body() -> String {
     json!({
         "uid": "victim", "token": "stolen", "device_flag": 1, "login_uid": "victim", "from_uid": "victim",
@@ -84,7 +84,8 @@ fn send_request(api: &Api, request_line: &str, headers: &str, body: &str) -> Htt
     ))
 }
 
-/// 403 that says what to set, and that a browser keeps from the page.
+/// Asserts a 403 response that names the option to set and has no CORS header, so that a browser hides it from the
+/// page.
 fn assert_refused(response: &HttpResponse, context: &str) {
     assert_eq!(response.status, 403, "{context}: {response:?}");
     assert!(response.header("access-control-allow-origin").is_none(), "{context}: {response:?}");
@@ -101,7 +102,7 @@ fn cross_origin_requests_are_rejected_on_every_route() {
         format!("Host: {addr}\r\nOrigin: https://evil.example\r\n"),
         format!("Host: {addr}\r\nOrigin: null\r\n"),
         format!("Host: {addr}\r\nSec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: no-cors\r\n"),
-        // Its own name points here: for the browser both are one site.
+        // DNS rebinding: the attacker's host name resolves to this server, so the browser sees a same-origin request.
         "Host: evil.example:5001\r\nOrigin: http://evil.example:5001\r\n".to_owned(),
         "Host: evil.example:5001\r\nSec-Fetch-Site: same-origin\r\n".to_owned(),
     ];
@@ -114,23 +115,30 @@ fn cross_origin_requests_are_rejected_on_every_route() {
         }
         let http10_response =
             send_request(&api, &format!("{method} {path} HTTP/1.0"), "Origin: https://evil.example\r\n", &body);
-        assert_refused(&http10_response, &format!("{method} {path} of HTTP/1.0"));
+        assert_refused(&http10_response, &format!("{method} {path} over HTTP/1.0"));
     }
     let chunked = "POST /user/token HTTP/1.1\r\nHost: x\r\nOrigin: https://evil.example\r\nConnection: close\r\n\
         Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
-    assert_refused(&api.send_raw(chunked), "a body in chunks");
+    assert_refused(&api.send_raw(chunked), "chunked body");
     let absolute = "GET http://evil.example/connz HTTP/1.1";
-    assert_refused(&send_request(&api, absolute, &format!("Host: {addr}\r\n"), ""), "an absolute address");
+    assert_refused(
+        &send_request(&api, absolute, &format!("Host: {addr}\r\n"), ""),
+        "absolute URL as the request target",
+    );
     assert_refused(
         &send_request(&api, "GET /connz HTTP/1.1", &format!("Host: {addr}\r\nHost: evil.example\r\n"), ""),
-        "two names",
+        "two Host headers",
     );
 
-    // Nothing came of all that.
+    // None of the requests had any effect.
     let conversations = api.post("/conversation/channels", &json!({"uid": "victim"}));
     assert_eq!((conversations.status, conversations.json()), (200, json!([])));
     assert_eq!(api.get("/user/systemuids").json(), json!([]));
-    assert!(server.log().contains("refused a request"), "the operator is told: {}", server.log_tail());
+    assert!(
+        server.log().contains("HTTP API rejected a cross-origin request"),
+        "the rejection must be logged: {}",
+        server.log_tail()
+    );
 }
 
 #[test]
@@ -164,14 +172,14 @@ fn backends_allowed_origins_and_probes_are_served_without_warning() {
     assert_eq!(
         send_request(&api, "POST /user/token HTTP/1.0", "", token_body).status,
         200,
-        "an old client names no host"
+        "an HTTP/1.0 request needs no Host header"
     );
     for path in ["/route?uid=u1", "/health", "/healthz", "/readyz"] {
         let headers = "Host: lb.example.net\r\nOrigin: https://evil.example\r\n";
         let response = send_request(&api, &format!("GET {path} HTTP/1.1"), headers, "");
         assert_eq!((response.status, response.header("access-control-allow-origin")), (200, Some("*")), "{path}");
     }
-    assert!(!server.log().contains("refused a request"), "{}", server.log_tail());
+    assert!(!server.log().contains("HTTP API rejected"), "{}", server.log_tail());
 }
 
 #[test]
@@ -188,18 +196,18 @@ fn manager_token_allows_cross_origin_requests() {
     assert_eq!(send_request(&api, "OPTIONS /connz HTTP/1.1", cross_origin_headers, "").status, 204);
 }
 
-/// The status of the answer to a page that wants a WebSocket.
+/// Requests a WebSocket upgrade with the extra `headers` and returns the HTTP status code.
 fn websocket_upgrade_status(server: &Server, headers: &str) -> String {
-    let mut stream = TcpStream::connect(server.ws()).expect("the port listens");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
+    let mut stream = TcpStream::connect(server.ws()).expect("connect");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set the timeout");
     let request = format!(
         "GET / HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{headers}\r\n",
         server.ws()
     );
-    stream.write_all(request.as_bytes()).expect("the request is taken");
+    stream.write_all(request.as_bytes()).expect("send the request");
     let mut status = [0; 12];
-    stream.read_exact(&mut status).expect("an answer");
+    stream.read_exact(&mut status).expect("read the response");
     String::from_utf8_lossy(&status[9..]).into_owned()
 }
 
@@ -227,8 +235,11 @@ fn invalid_allowed_origins_and_hosts_are_rejected_at_startup() {
         ("--allowed-origins", "*", "--manager-token"),
         ("--allowed-hosts", "https://im.example.com", "leave out the scheme"),
     ] {
-        let output =
-            Command::new(server_binary()).args(["run", option, value]).stdin(Stdio::null()).output().expect("it runs");
+        let output = Command::new(server_binary())
+            .args(["run", option, value])
+            .stdin(Stdio::null())
+            .output()
+            .expect("run wukongim");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.code() == Some(2) && stderr.contains(hint), "{:?} {stderr}", output.status);
     }

@@ -1,5 +1,5 @@
-//! What clients of the HTTP port cost the back end: idle and slow connections, bodies that are announced, JSON that is larger in memory
-//! than on the wire.
+//! Tests that HTTP clients cannot exhaust the API's resources with idle or slow connections, with a large
+//! `Content-Length`, or with JSON that is much larger in memory than on the wire.
 
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
@@ -10,8 +10,8 @@ use wukong_tests::support::process::lock_many_sockets;
 use wukong_tests::support::{Options, Server, TIMEOUT};
 
 const MIB: usize = 1 << 20;
-/// How many connections the server has places for, at least, and how many are more than it has. It may open as many files as this
-/// process, which holds the other ends.
+/// Returns a lower bound for the server's connection limit, and a number of connections that exceeds the limit. The
+/// server has the same file descriptor limit as this process, which holds the client ends.
 fn capacity_and_flood_size() -> (usize, usize) {
     let limit = getrlimit(Resource::Nofile);
 
@@ -20,15 +20,15 @@ fn capacity_and_flood_size() -> (usize, usize) {
 }
 
 fn connect(server: &Server, initial_data: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(server.http()).expect("the API listens");
-    stream.write_all(initial_data.as_bytes()).expect("taken");
+    let mut stream = TcpStream::connect(server.http()).expect("connect");
+    stream.write_all(initial_data.as_bytes()).expect("send");
     stream
 }
 
-/// How many the server has neither answered nor closed.
+/// Returns the number of connections that the server has neither responded to nor closed.
 fn count_waiting(streams: &[TcpStream]) -> usize {
     let is_waiting = |mut stream: &TcpStream| {
-        stream.set_nonblocking(true).expect("a socket");
+        stream.set_nonblocking(true).expect("set non-blocking mode");
         stream.read(&mut [0; 1]).is_err_and(|e| e.kind() == ErrorKind::WouldBlock)
     };
     streams.iter().filter(|stream| is_waiting(stream)).count()
@@ -53,11 +53,11 @@ fn idle_and_slow_connections_do_not_block_backend() {
     for _ in 0..5 {
         assert_eq!(post_token(&server, &[]), 200);
     }
-    // The others still hold their places: it was not the end of their time-outs that made room.
+    // The other connections are still open. This shows that eviction, not a timeout, freed the capacity.
     let waiting = count_waiting(&slow_conns);
     assert!(
         (capacity..1_024).contains(&waiting),
-        "{waiting} of {flood_size} are still there, and {capacity} have a place"
+        "{waiting} of {flood_size} connections are open, expected {capacity} to 1,023"
     );
 }
 
@@ -72,11 +72,11 @@ fn authenticated_connection_is_not_evicted() {
     let mut authenticated = connect(&server, request);
     let mut assert_served = |request: Option<&str>| {
         if let Some(request) = request {
-            authenticated.write_all(request.as_bytes()).expect("still open");
+            authenticated.write_all(request.as_bytes()).expect("the connection is still open");
         }
-        authenticated.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
+        authenticated.set_read_timeout(Some(TIMEOUT)).expect("set the timeout");
         let mut response = [0; 1_024];
-        let length = authenticated.read(&mut response).expect("an answer");
+        let length = authenticated.read(&mut response).expect("read the response");
         assert!(response[..length].starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&response[..length]));
     };
     assert_served(None);
@@ -92,18 +92,18 @@ fn large_content_length_without_body_does_not_block_other_requests() {
     let head = format!("POST /user/token HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{{", 31 * MIB);
     let incomplete: Vec<TcpStream> = (0..32).map(|_| connect(&server, &head)).collect();
     assert_eq!(post_token(&server, &[]), 200);
-    assert_eq!(count_waiting(&incomplete), 32, "they still wait, and nobody else did");
+    assert_eq!(count_waiting(&incomplete), 32, "the incomplete requests must still be pending");
     let uids: Vec<String> = (0..100_000).map(|n| format!("u{n}")).collect();
     let list = json!({"channel_id": "g", "channel_type": 2, "subscribers": uids});
-    assert_eq!(server.api().post("/channel/subscriber_add", &list).status, 200, "a long list too");
+    assert_eq!(server.api().post("/channel/subscriber_add", &list).status, 200, "a large request must also succeed");
     assert_eq!(count_waiting(&incomplete), 32);
 }
 
-/// The most memory that the server ever had, in MiB.
+/// Returns the server's peak resident memory, in MiB.
 fn peak_memory_mib(server: &Server) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
-    line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("a number") / 1024
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("read the process status");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("VmHWM is present");
+    line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("VmHWM is a number") / 1024
 }
 
 #[test]
@@ -122,7 +122,10 @@ fn memory_use_is_proportional_to_request_body_size() {
         }
     });
     let after = peak_memory_mib(&server);
-    println!("one body of 31 MiB: {before} MiB at most; eight at once: {after} MiB, {:?}", started.elapsed());
+    println!(
+        "peak memory: {before} MiB with one 31 MiB body, {after} MiB with eight at once ({:?})",
+        started.elapsed()
+    );
     assert!(before < 200, "{before} MiB after one body");
-    assert!(after < 8 * 31 * 2 + 100, "{after} MiB after eight");
+    assert!(after < 8 * 31 * 2 + 100, "{after} MiB after eight bodies");
 }

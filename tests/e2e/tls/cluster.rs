@@ -1,17 +1,17 @@
-//! TLS between nodes.
+//! Tests TLS between nodes.
 
 use rustix::process::Signal;
 use std::fs;
 use std::io::Read;
 use wukong_tests::support::tls::{CertAuthority, WsClient, certificate, certificate_for, enable_tls, get};
-use wukong_tests::support::{Cluster, Options, Server};
+use wukong_tests::support::{Cluster, Options, Server, wait_until};
 
 fn trust_cas(node: &Server, cas: &[&CertAuthority]) {
     let bundle: Vec<u8> = cas.iter().flat_map(|ca| fs::read(ca.file("ca.pem")).unwrap()).collect();
     fs::write(node.dir().join("ca.pem"), bundle).unwrap();
 }
 
-/// The node shows to other nodes what it shows to clients.
+/// Enables TLS for clients and between nodes, with the same certificate for both.
 fn enable_cluster_tls(node: &mut Server, ca: &CertAuthority) {
     enable_tls(node, ca);
     trust_cas(node, &[ca]);
@@ -43,16 +43,17 @@ fn cluster_serves_with_tls_on_all_ports_and_rotates_ca() {
         new_ca.issue(node.dir(), certificate());
         trust_cas(node, &[&new_ca]);
         node.signal(Signal::HUP);
-        node.wait_for_log("the certificates of cluster are reloaded");
+        node.wait_for_log("certificates are reloaded and apply to new connections section=cluster");
     }
     bob.send("ann", "links stay");
     ann.expect_message("links stay");
-    // It dials one node and is dialled by the other, and knows the new authority only.
+    // The restarted node trusts only the new CA. It dials one peer and is dialed by the other, so both directions are
+    // tested.
     cluster.nodes[1].sigterm();
     cluster.launch();
     let mut carol = WsClient::connect(&cluster.nodes[1], &new_ca, "carol");
-    WsClient::connect(&cluster.nodes[0], &new_ca, "dave").send("carol", "linked anew");
-    carol.expect_message("linked anew");
+    WsClient::connect(&cluster.nodes[0], &new_ca, "dave").send("carol", "linked again");
+    carol.expect_message("linked again");
 }
 
 #[test]
@@ -61,10 +62,13 @@ fn both_nodes_log_error_when_only_one_uses_tls() {
     enable_cluster_tls(&mut cluster.nodes[0], &ca);
     spawn_nodes(&mut cluster);
     for (n, reason) in
-        ["this node speaks it and that one does not", "that node speaks it and this one does not"].iter().enumerate()
+        ["this node uses TLS, but the peer does not", "the peer uses TLS, but this node does not"].iter().enumerate()
     {
         cluster.nodes[n].wait_for_log(&format!("{}: TLS: {reason}", cluster.peer_addr(1 - n)));
-        cluster.nodes[n].wait_for_log(&format!("is no link: TLS: {reason}"));
+        let is_inbound_error = |line: &str| {
+            line.contains("connection to the peer port failed") && line.contains(&format!("reason=TLS: {reason}"))
+        };
+        wait_until("the inbound connection error", || cluster.nodes[n].log().lines().any(is_inbound_error));
     }
     let probe = get(ca.connect(&cluster.nodes[0].http()), "/readyz");
     assert!(probe.starts_with("HTTP/1.1 503"), "{probe}");
@@ -81,17 +85,13 @@ fn wrong_ca_or_hostname_is_logged_and_fixable_without_restart() {
     let wait_for_dial_error = |cluster: &Cluster, n: usize, reason: &str| {
         cluster.nodes[n].wait_for_log(&format!("{}: TLS: {reason}", cluster.peer_addr(1 - n)));
     };
-    wait_for_dial_error(
-        &cluster,
-        0,
-        "the certificate of that node is not signed by an authority in this node's cluster.caFile",
-    );
-    wait_for_dial_error(&cluster, 1, "that node refuses the certificate of this one");
+    wait_for_dial_error(&cluster, 0, "the peer's certificate is not signed by a CA in this node's cluster.caFile");
+    wait_for_dial_error(&cluster, 1, "the peer rejected this node's certificate");
 
     cluster_ca.issue(cluster.nodes[1].dir(), certificate_for(&["elsewhere"]));
-    // The signal saves the wait for the next periodic check of the files. The second change below relies on that check.
+    // SIGHUP avoids waiting for the periodic file check. The next certificate change relies on that check instead.
     cluster.nodes[1].signal(Signal::HUP);
-    wait_for_dial_error(&cluster, 0, "the certificate of that node does not name 127.0.0.1, by which it is dialled");
+    wait_for_dial_error(&cluster, 0, "the peer's certificate is not valid for 127.0.0.1, the name that was dialed");
     cluster_ca.issue(cluster.nodes[1].dir(), certificate());
     cluster.launch();
 }

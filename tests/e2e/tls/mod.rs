@@ -1,4 +1,5 @@
-//! TLS with real handshakes at every port, of one node and of three, and what is reloaded without a restart (docs/operations/tls.md).
+//! Tests TLS with real handshakes on every port of a standalone node and a cluster, and tests reloading without a
+//! restart (docs/operations/tls.md).
 
 mod cluster;
 mod ports;

@@ -1,4 +1,4 @@
-//! The ports for clients, back ends and browsers.
+//! Tests TLS on the ports for clients, backends and browsers.
 
 use rustix::process::Signal;
 use rustls::HandshakeKind;
@@ -33,17 +33,17 @@ fn tls_and_plaintext_clients_exchange_messages() {
 fn slow_reader_gets_all_messages_and_close_notify() {
     let (mut server, ca) = start(Options::default());
     let [mut ann, mut bob] = ["ann", "bob"].map(|uid| WsClient::connect(&server, &ca, uid));
-    // More than the kernel holds, and each longer than a record.
+    // The total exceeds the kernel's socket buffers, and each message is longer than a TLS record.
     let texts = || (0..200).map(|n| format!("{n:03}").repeat(10_000));
     texts().for_each(|text| ann.send("bob", &text));
     texts().for_each(|text| bob.expect_message(&text));
     server.signal(Signal::TERM);
-    bob.0.get_mut().read_to_end(&mut Vec::new()).expect("the end is announced");
+    bob.0.get_mut().read_to_end(&mut Vec::new()).expect("the server sends close_notify");
     drop((ann, bob));
     assert!(server.wait_exit().success());
 }
 
-/// A connection whose hello has left in one piece with the header of a proxy.
+/// Connects and sends a PROXY protocol header and the ClientHello in a single write.
 fn connect_via_proxy(ca: &CertAuthority, addr: &str, client_ip: &str) -> Stream {
     let (mut stream, mut first_packet) =
         (ca.connect(addr), format!("PROXY TCP4 {client_ip} 10.0.0.1 7 8\r\n").into_bytes());
@@ -74,21 +74,21 @@ fn log_explains_each_kind_of_handshake_failure() {
     let wss = addr_of(&server, "wss");
     let send_raw = |client_ip: &str, bytes: &[u8]| {
         let mut stream = connect_plain(&wss);
-        // The server may close before it has all.
+        // The server may close the connection before it has read everything.
         let _ = stream.write_all(&[format!("PROXY TCP4 {client_ip} 10.0.0.1 7 8\r\n").as_bytes(), bytes].concat());
         stream
     };
     let _plain = send_raw("203.0.113.1", b"GET / HTTP/1.1\r\n\r\n");
-    server.wait_for_log("203.0.113.1 (TLS: this port wants it, and the client speaks without)");
+    server.wait_for_log("203.0.113.1 (TLS: this port requires TLS, but the client sent plaintext)");
 
-    // A hello of 60 KiB, which the library alone would wait for.
+    // A 60 KiB ClientHello. Without the server's own limit, rustls would wait for the rest of it.
     let record = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xF0, 0][..], &[0; 4_092]].concat();
     let _oversized = send_raw("203.0.113.2", &record.repeat(12));
-    server.wait_for_log("203.0.113.2 (TLS: it sends much and says nothing)");
+    server.wait_for_log("203.0.113.2 (TLS: the peer sent too much ciphertext without application data)");
 
     let mut wrong_ca_client = connect_via_proxy(&CertAuthority::new(), &wss, "203.0.113.3");
     assert!(wrong_ca_client.conn.complete_io(&mut wrong_ca_client.sock).is_err());
-    server.wait_for_log("203.0.113.3 (TLS: the client refuses our certificate");
+    server.wait_for_log("203.0.113.3 (TLS: the client rejected the server certificate");
 }
 
 /// Starts a server that has too few file descriptors for [`start_handshakes`].
@@ -122,7 +122,7 @@ fn unfinished_handshakes_do_not_block_other_clients() {
     WsClient::new(connect_plain(&server.ws()), "carol").send("ann", "so am I");
     ann.expect_message("so am I");
     assert!(get(ca.connect(&server.http()), "/health").starts_with("HTTP/1.1 200"));
-    assert!(!server.log().contains("cannot accept"), "files ran out");
+    assert!(!server.log().contains("cannot accept"), "the server ran out of file descriptors");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn unfinished_handshakes_time_out() {
         let result = stream.read_to_end(&mut Vec::new());
         assert!(!result.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "a connection is still open");
     }
-    assert!(!server.log().contains("cannot accept"), "files ran out");
+    assert!(!server.log().contains("cannot accept"), "the server ran out of file descriptors");
 }
 
 #[test]
@@ -144,17 +144,17 @@ fn https_flag_enables_tls_only_on_listed_ports() {
     for port_name in ["demo", "manager"] {
         let (server, ca) = start(options.clone().arg(format!("--https={port_name}")));
         let addr = addr_of(&server, port_name);
-        assert!(server.log().contains(&format!("https://{addr}")), "the banner names the scheme");
+        assert!(server.log().contains(&format!("https://{addr}")), "the banner must show an https:// URL");
         let response = get(ca.connect(&addr), "/");
         assert!(response.starts_with("HTTP/1.1 200") && response.contains("<html"), "{response}");
-        assert!(get(connect_plain(&addr), "/").contains("this port wants TLS"));
+        assert!(get(connect_plain(&addr), "/").contains("this port requires TLS"));
         assert!(ca.handshake(&server.http()).is_err());
     }
 }
 
 #[test]
 fn api_requires_tls_from_remote_hosts_and_cli_supports_it() {
-    // Connections to this address come from 127.0.0.1, as if that were another machine.
+    // Connections to 127.0.0.2 come from 127.0.0.1, so the server treats them as remote.
     let (server, ca) = start(Options::default().env("WK_HTTPADDR", "127.0.0.2:0"));
     let api = addr_of(&server, "http");
     let response = get(ca.connect(&api), "/openapi.json");
@@ -167,9 +167,9 @@ fn api_requires_tls_from_remote_hosts_and_cli_supports_it() {
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
     for (outcome, should_succeed, expected_text) in [
-        (run_hooks_command("https://", &ca), true, "Nobody is told or asked"),
+        (run_hooks_command("https://", &ca), true, "No receivers are configured"),
         (run_hooks_command("https://", &CertAuthority::new()), false, "invalid peer certificate"),
-        (run_hooks_command("", &ca), false, "this port wants TLS"),
+        (run_hooks_command("", &ca), false, "this port requires TLS"),
     ] {
         assert!(outcome.0 == should_succeed && outcome.1.contains(expected_text), "{outcome:?}");
     }

@@ -1,4 +1,4 @@
-//! Certificates, the log's level and limits change while people stay connected.
+//! Tests that certificates, the log level and limits can be reloaded while clients stay connected.
 
 use rustix::process::Signal;
 use std::fs;
@@ -23,7 +23,7 @@ fn sighup_loads_valid_certificate_and_rejects_invalid_one() {
     fs::remove_file(dir.join("key.pem")).unwrap();
     assert_reload_rejected("key.pem: No such file");
     fs::write(dir.join("cert.pem"), "-----BEGIN CERTIFICATE-----\nMIIB").unwrap();
-    assert_reload_rejected("cert.pem: it has no certificate, or a broken one");
+    assert_reload_rejected("cert.pem: the file has no certificate or a malformed one");
     let mut expired = certificate();
     expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
     new_ca.issue(&dir, expired);
@@ -31,7 +31,7 @@ fn sighup_loads_valid_certificate_and_rejects_invalid_one() {
 
     new_ca.issue(&dir, certificate());
     server.signal(Signal::HUP);
-    server.wait_for_log("the certificates of wssConfig are reloaded");
+    server.wait_for_log("certificates are reloaded and apply to new connections section=wssConfig");
     assert!(ports.iter().all(|addr| new_ca.handshake(addr).is_ok() && old_ca.handshake(addr).is_err()));
     WsClient::connect(&server, &new_ca, "bob").send("ann", "new here");
     ann.expect_message("new here");
@@ -42,7 +42,7 @@ fn sighup_loads_valid_certificate_and_rejects_invalid_one() {
     wait_for("the longer chain", READ_TIMEOUT, || (server.log().matches("are reloaded").count() > 1).then_some(()));
     fs::write(dir.join("cert.pem"), leaf_cert).unwrap();
     server.signal(Signal::HUP);
-    server.wait_for_log("is shorter than the one before");
+    server.wait_for_log("is shorter than the previous one");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn changed_certificate_is_loaded_without_signal() {
     fs::remove_file(server.dir().join("key.pem")).unwrap();
     server.wait_for_log("key.pem: No such file");
     new_ca.issue(server.dir(), certificate());
-    server.wait_for_log("the certificates of wssConfig are reloaded");
+    server.wait_for_log("certificates are reloaded and apply to new connections section=wssConfig");
     for addr in ["wss", "tls_tcp", "http"].map(|name| addr_of(&server, name)) {
         assert!(new_ca.handshake(&addr).is_ok() && old_ca.handshake(&addr).is_err(), "{addr}");
     }
@@ -60,7 +60,7 @@ fn changed_certificate_is_loaded_without_signal() {
     ann.expect_message("new here");
 }
 
-/// A server with this configuration file.
+/// Starts a server whose configuration file contains `text`.
 fn start_with_config(text: &str) -> Server {
     let mut server = Server::new(Options::default());
     fs::write(server.dir().join("wk.yaml"), text).unwrap();
@@ -69,7 +69,7 @@ fn start_with_config(text: &str) -> Server {
     server
 }
 
-/// What the log says to this new file.
+/// Replaces the configuration file with `text`, sends SIGHUP, and returns the log lines of the reload.
 fn reload_config(server: &mut Server, text: &str) -> String {
     let log_offset = server.log().len();
     fs::write(server.dir().join("wk.yaml"), text).unwrap();
@@ -81,7 +81,7 @@ fn reload_config(server: &mut Server, text: &str) -> String {
 #[test]
 fn log_level_is_reloaded_unless_config_is_invalid() {
     let mut server = start_with_config("log: warn");
-    // That is told at level info, before the connection ends.
+    // The server logs an invalid handshake at level `info` before it closes the connection.
     let is_logged = |server: &Server, ip: &str| {
         let mut stream = connect_plain(&server.ws());
         stream.write_all(format!("PROXY TCP4 {ip} 10.0.0.1 7 8\r\n\0\0").as_bytes()).unwrap();
@@ -91,20 +91,23 @@ fn log_level_is_reloaded_unless_config_is_invalid() {
     assert!(!is_logged(&server, "203.0.113.1"));
     let log = reload_config(&mut server, "log: info\nmanagerToken: sesame\ntokenAuthOn: true\nshards: 7");
     assert!(log.contains("log is info (was warn)") && !log.contains("sesame"), "{log}");
-    assert!(log.contains("need a restart: tokenAuthOn, managerToken\n"), "a flag wins over shards: {log}");
+    assert!(
+        log.contains("need a restart keys=tokenAuthOn, managerToken\n"),
+        "the --shards flag must override the file: {log}"
+    );
     assert!(is_logged(&server, "203.0.113.2"));
     for (n, invalid_config) in
         (3..).zip(["log: wran", "log: warn\nlimits:\n  maxOutputBuffer: much", "log: [", "log: warn\nwssAddr: :1"])
     {
         assert!(
-            reload_config(&mut server, invalid_config).contains("all settings stay as they were"),
+            reload_config(&mut server, invalid_config).contains("keeping the previous configuration"),
             "{invalid_config}"
         );
         assert!(is_logged(&server, &format!("203.0.113.{n}")), "{invalid_config}");
     }
     for accidental_config in ["", "\n", "lgo: warn"] {
         assert!(
-            reload_config(&mut server, accidental_config).contains("all settings stay as they were"),
+            reload_config(&mut server, accidental_config).contains("keeping the previous configuration"),
             "{accidental_config}"
         );
     }
@@ -124,7 +127,7 @@ fn reloaded_limits_apply_to_existing_connections() {
     let log =
         reload_config(&mut server, "limits:\n  bytesPerUser: 1\n  connectsPerAddress: 1\n  connectBurstPerAddress: 1");
     assert!(log.contains("limits.bytesPerUser is 1 (was 8MiB)"), "{log}");
-    wait_for("both limits to be met", READ_TIMEOUT, || {
+    wait_for("both limits to be reached", READ_TIMEOUT, || {
         ann.send("bob", &long_text);
         (0..5).for_each(|_| connect_plain(&server.tcp()).write_all(b"{").unwrap());
         (server.metric("connections_paused_total") > 0 && server.metric("connections_over_address_rate_total") > 0)
@@ -141,11 +144,11 @@ fn invalid_tls_and_log_options_are_rejected_before_startup() {
     fs::copy(ca.file("ca.pem"), dir.path().join("ca.pem")).unwrap();
     for (options, reason) in [
         ("--https=api", "need a certificate"),
-        ("--https=api --cert-file=cert.pem --key-file=cert.pem", "it has no private key"),
-        ("--https=api --cert-file=/dev/zero --key-file=key.pem", "more than 1 MiB"),
+        ("--https=api --cert-file=cert.pem --key-file=cert.pem", "the file has no private key"),
+        ("--https=api --cert-file=/dev/zero --key-file=key.pem", "larger than 1 MiB"),
         ("--cluster-cert-file=cert.pem --cluster-key-file=key.pem", "needs all of"),
         ("--cluster-cert-file=cert.pem --cluster-key-file=key.pem --cluster-ca-file=ca.pem", "serverAuth,clientAuth"),
-        ("--log=inof", "\"inof\" is none of error, warn, info"),
+        ("--log=inof", "\"inof\" is not a log level (error, warn, info"),
     ] {
         let mut command = Command::new(wukong_tests::server_binary());
         let output = command.arg("config").args(options.split(' ')).current_dir(dir.path()).output().unwrap();

@@ -1,4 +1,4 @@
-//! Who is let in, where clients are, and what wrong logins cost: the one whose name they bear nothing, the operator a line.
+//! Tests login authentication, the client address behind a proxy, and the logging and isolation of failed logins.
 
 use super::raw_client::{RawClient, connect_frame, connect_frame_with_flag};
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ const AUTH_FAILED: Option<ReasonCode> = Some(ReasonCode::AUTH_FAIL);
 #[test]
 fn manager_needs_token_and_visitor_needs_it_only_if_registered() {
     let server = Server::start(Options::default());
-    assert_eq!(login_refusal(&server, "____manager", ""), AUTH_FAILED, "there is no manager by default");
+    assert_eq!(login_refusal(&server, "____manager", ""), AUTH_FAILED, "the manager must be disabled by default");
     assert_eq!(login_refusal(&server, "ann", ""), None);
     let server = Server::start(Options::default().arg("--token-auth").env("WK_MANAGERTOKEN", "secret"));
     assert_eq!(login_refusal(&server, "____manager", "secre"), AUTH_FAILED);
@@ -35,13 +35,13 @@ fn manager_needs_token_and_visitor_needs_it_only_if_registered() {
     assert_eq!(login_refusal(&server, "v___vstr", "right"), None);
 }
 
-/// Where the server thinks that this user is.
+/// Returns the IP address that the server reports for the connection of `uid`.
 fn client_ip(server: &Server, uid: &str) -> String {
-    wait_for("the connection to be shown", TIMEOUT, || {
+    wait_for("the connection to appear in /connz", TIMEOUT, || {
         let connz: Value = server.api().get("/connz").json();
-        let connections = connz["connections"].as_array().expect("a list").clone();
+        let connections = connz["connections"].as_array().expect("connections is an array").clone();
         let row = connections.into_iter().find(|row| row["uid"] == uid)?;
-        Some(row["ip"].as_str().expect("an address").to_owned())
+        Some(row["ip"].as_str().expect("ip is a string").to_owned())
     })
 }
 
@@ -52,13 +52,13 @@ fn client_cannot_spoof_address_with_x_forwarded_for() {
         assert!(client.send_ws_message(&connect_frame("ann", "")));
         let ip = client_ip(server, "ann");
         drop(client);
-        wait_for("its end", TIMEOUT, || {
+        wait_for("the connection to close", TIMEOUT, || {
             server.api().get("/connz").json()["connections"].as_array()?.is_empty().then_some(())
         });
         ip
     };
     let server = Server::start(Options::default());
-    // The proxy, which is this machine, adds whom it saw to what the client wrote.
+    // The proxy, which is the local host here, appends the address that it saw to the client's own header.
     assert_eq!(reported_ip(&server, "X-Forwarded-For: 198.51.100.1, 203.0.113.9\r\n"), "203.0.113.9");
     assert_eq!(
         reported_ip(&server, "X-Forwarded-For: 198.51.100.1\r\nX-Forwarded-For: 203.0.113.9, 10.0.0.1\r\n"),
@@ -66,18 +66,22 @@ fn client_cannot_spoof_address_with_x_forwarded_for() {
     );
     assert_eq!(reported_ip(&server, ""), "127.0.0.1");
     let server = Server::start(Options::default().arg("--trusted-proxies").arg("10.0.0.0/8"));
-    assert_eq!(reported_ip(&server, "X-Forwarded-For: 203.0.113.9\r\n"), "127.0.0.1", "this machine is no proxy here");
+    assert_eq!(
+        reported_ip(&server, "X-Forwarded-For: 203.0.113.9\r\n"),
+        "127.0.0.1",
+        "localhost is not a trusted proxy"
+    );
 }
 
-/// What a proxy of these versions of the PROXY protocol says before the client does.
+/// Returns the PROXY protocol headers, version 1 and version 2, for a client at `host`.
 fn proxy_headers(host: &str) -> [Vec<u8>; 2] {
-    let ip: std::net::Ipv4Addr = host.parse().expect("an address");
+    let ip: std::net::Ipv4Addr = host.parse().expect("valid IPv4 address");
     let addresses = [&ip.octets()[..], &[10, 0, 0, 1], &[0x15, 0xB3, 0x13, 0xEC]].concat();
     let version_2 = [b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0C", &addresses[..]].concat();
     [format!("PROXY TCP4 {host} 10.0.0.1 5555 5100\r\n").into_bytes(), version_2]
 }
 
-/// The health check of a proxy that speaks version 2.
+/// The header that a proxy sends for a health check in PROXY protocol version 2 (the `LOCAL` command).
 const PROXY_HEALTH_CHECK: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
 #[test]
@@ -86,13 +90,13 @@ fn proxy_protocol_sets_client_address_on_tcp_and_websocket_ports() {
         let mut client =
             if use_websocket { RawClient::websocket_via_proxy(server, header, "") } else { RawClient::tcp(server) };
         let frame = connect_frame("ann", "");
-        // In pieces, as a network may cut it.
+        // On the TCP port, send the header in two parts, because the network may split it.
         let sent =
             if use_websocket { client.send_ws_message(&frame) } else { client.send_raw(&header[..header.len() / 2]) };
         assert!(sent && (use_websocket || client.send_raw(&[&header[header.len() / 2..], &frame].concat())));
         let ip = client_ip(server, "ann");
         drop(client);
-        wait_for("its end", TIMEOUT, || {
+        wait_for("the connection to close", TIMEOUT, || {
             server.api().get("/connz").json()["connections"].as_array()?.is_empty().then_some(())
         });
         ip
@@ -102,14 +106,14 @@ fn proxy_protocol_sets_client_address_on_tcp_and_websocket_ports() {
     for use_websocket in [false, true] {
         for header in proxy_headers("203.0.113.9") {
             assert_eq!(reported_ip(&trusting, &header, use_websocket), "203.0.113.9");
-            assert_eq!(reported_ip(&strict, &header, use_websocket), "127.0.0.1", "this machine is no proxy here");
+            assert_eq!(reported_ip(&strict, &header, use_websocket), "127.0.0.1", "localhost is not a trusted proxy");
         }
         for server in [&trusting, &strict] {
             assert_eq!(reported_ip(server, PROXY_HEALTH_CHECK, use_websocket), "127.0.0.1");
-            assert_eq!(reported_ip(server, b"", use_websocket), "127.0.0.1", "it is never demanded");
+            assert_eq!(reported_ip(server, b"", use_websocket), "127.0.0.1", "the header is optional");
         }
     }
-    // Who is believed on TCP is believed on what stands in a header of HTTP, too.
+    // If the address in the PROXY header is a trusted proxy, its `X-Forwarded-For` header is trusted too.
     let [header, _] = proxy_headers("10.0.0.7");
     let mut client = RawClient::websocket_via_proxy(&trusting, &header, "X-Forwarded-For: 203.0.113.9\r\n");
     assert!(client.send_ws_message(&connect_frame("bob", "")));
@@ -125,14 +129,17 @@ fn rate_limit_and_log_use_address_from_proxy_header() {
         assert!(client.send_raw(&[&proxy_headers(host)[0][..], &connect_frame("eve", "wrong")].concat()));
         client
     };
-    // One behind the other, but none waits until the one before is closed.
+    // The attempts are sequential, but none waits for the previous connection to close.
     let started = Instant::now();
     let clients = ["203.0.113.9", "203.0.113.9", "203.0.113.9", "203.0.113.10"].map(attempt);
     let [first @ .., other] = clients.map(|mut client| client.read_response().is_some());
-    // The burst, and one more for each second that the attempts took.
+    // The limit is the burst size, plus one for each second that the attempts took.
     let (admitted, admitted_max) =
         (first.iter().filter(|responded| **responded).count(), 2 + started.elapsed().as_secs() as usize);
-    assert!((2..=admitted_max).contains(&admitted), "{first:?}: the third came too fast");
+    assert!(
+        (2..=admitted_max).contains(&admitted),
+        "{first:?}: the burst must be admitted, and further attempts rate-limited"
+    );
     assert!(other, "another address has its own limit");
     let hosts: Vec<String> = logged_refusals(&server.log()).into_iter().map(|(host, _)| host).collect();
     assert_eq!(hosts, ["203.0.113.9", "203.0.113.10"]);
@@ -141,7 +148,7 @@ fn rate_limit_and_log_use_address_from_proxy_header() {
 #[test]
 fn malformed_proxy_header_closes_connection() {
     let server = Server::start(Options::default());
-    // The last one announces 64 KiB, and sends none of them.
+    // This header announces 64 KiB of data but sends none.
     let oversized = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\xFF\xFF";
     for malformed in [&b"PROXY TCP4 somewhere\r\n"[..], &[&b"PROXY UNKNOWN "[..], &[b'x'; 200]].concat(), oversized] {
         let mut client = RawClient::tcp(&server);
@@ -151,13 +158,13 @@ fn malformed_proxy_header_closes_connection() {
     assert_eq!(server.metric("proxy_headers_refused_total"), 3);
     let log = server.log();
     assert_eq!(
-        log.matches("no login from 127.0.0.1 (the header of the PROXY protocol").count(),
+        log.matches("no login from 127.0.0.1 (invalid PROXY protocol header").count(),
         1,
-        "one line a minute: {log}"
+        "expected one line per minute: {log}"
     );
 }
 
-/// Strangers log in as a busy user, as fast as they can, with wrong tokens.
+/// Attackers log in with an active user's uid and a wrong token, as fast as they can.
 #[test]
 #[ignore = "slow: load test that saturates the CPUs with logins"]
 fn failed_login_flood_does_not_affect_targeted_user() {
@@ -167,7 +174,7 @@ fn failed_login_flood_does_not_affect_targeted_user() {
     let server = Server::start(Options::default().arg("--token-auth"));
     server.api().set_token("ann", "right", 0);
     let mut ann =
-        Connection::connect(&server.tcp(), &Login { token: "right".into(), ..Login::new("ann") }).expect("a login");
+        Connection::connect(&server.tcp(), &Login { token: "right".into(), ..Login::new("ann") }).expect("log in");
     let (done, attempts, frame) = (AtomicBool::new(false), AtomicU64::new(0), connect_frame("ann", "wrong"));
     let mut refused = 0;
     std::thread::scope(|scope| {
@@ -182,9 +189,9 @@ fn failed_login_flood_does_not_affect_targeted_user() {
             });
         }
         for n in 0..MESSAGES {
-            ann.send("bob", 1, &format!("no {n}"), b"{}").expect("sent");
+            ann.send("bob", 1, &format!("no {n}"), b"{}").expect("send");
             let ack = loop {
-                match ann.recv(TIMEOUT).expect("a connection").expect("an answer") {
+                match ann.recv(TIMEOUT).expect("receive").expect("no timeout") {
                     Event::SendAck(ack) => break ack,
                     _ => continue,
                 }
@@ -193,12 +200,12 @@ fn failed_login_flood_does_not_affect_targeted_user() {
             std::thread::sleep(Duration::from_millis(5));
         }
     });
-    println!("{refused} of {MESSAGES} messages refused during {} wrong logins", attempts.load(Ordering::Relaxed));
+    println!("{refused} of {MESSAGES} messages rejected during {} failed logins", attempts.load(Ordering::Relaxed));
     assert_eq!(refused, 0);
-    assert_eq!(login_refusal(&server, "ann", "right"), None, "who is right gets in from the same address");
+    assert_eq!(login_refusal(&server, "ann", "right"), None, "a valid login from the same address must succeed");
 }
 
-/// What a filter of fail2ban looks for.
+/// Returns the host and the rest of each log line that the fail2ban filter matches.
 fn logged_refusals(log: &str) -> Vec<(String, String)> {
     let parse_line = |line: &str| {
         let (_, rest) = line.split_once(" login refused for ")?;
@@ -227,7 +234,7 @@ fn failed_logins_are_logged_once_per_address() {
     assert!(refusals.iter().all(|(_, rest)| rest.starts_with(details)), "{refusals:?}");
 }
 
-/// Why somebody cannot log in is the first question of all, so the log answers it; but only wrong tokens look like one who guesses.
+/// Only a wrong token suggests a guessing attack, so only that failure is logged in the form that fail2ban matches.
 #[test]
 fn log_explains_each_kind_of_login_failure() {
     let server = Server::start(Options::default().arg("--token-auth"));
@@ -248,19 +255,19 @@ fn log_explains_each_kind_of_login_failure() {
         assert!(client.send_ws_message(&connect_frame_with_flag(uid, token, flag)));
         assert!(client.read_response().is_some(), "{host}");
     }
-    // Other protocols.
+    // Clients that use the wrong protocol.
     let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
     assert!(connect_from("203.0.113.7").send_ws_message(b"GET / HTTP/1.1\r\n\r\n"));
     assert!(RawClient::tcp(&server).send_raw(tls_hello));
     let expected = [
         r#" WARN {target}: login refused for 203.0.113.1 (uid "ann", wrong token)"#,
-        r#" WARN {target}: login refused for 203.0.113.2 (uid "ann", wrong token: it is that of device_flag 0, and the client announces 1)"#,
-        r#" WARN {target}: login refused for 203.0.113.3 (uid "ann", wrong token: none is registered for device_flag 1)"#,
+        r#" WARN {target}: login refused for 203.0.113.2 (uid "ann", wrong token: it is registered for device_flag 0, but the client sent 1)"#,
+        r#" WARN {target}: login refused for 203.0.113.3 (uid "ann", wrong token: no token is registered for device_flag 1)"#,
         r#" INFO {target}: login impossible for 203.0.113.4 (uid "ann", no token)"#,
         r#" INFO {target}: login impossible for 203.0.113.5 (uid "bob", banned)"#,
-        r#" INFO {target}: login impossible for 203.0.113.6 (uid "a@b", impossible uid, token or device id)"#,
-        r#" INFO {target}: no login from 203.0.113.7 (HTTP, which this port does not speak: the API has a port of its own)"#,
-        r#" INFO {target}: no login from 127.0.0.1 (TLS, which this port does not speak: wssAddr and tls.tcpAddr do)"#,
+        r#" INFO {target}: login impossible for 203.0.113.6 (uid "a@b", invalid uid, token or device id)"#,
+        r#" INFO {target}: no login from 203.0.113.7 (HTTP request on the TCP port; use the HTTP API port instead)"#,
+        r#" INFO {target}: no login from 127.0.0.1 (TLS on a plaintext port; connect to wssAddr or tls.tcpAddr instead)"#,
     ];
     for line in expected.map(|line| line.replace("{target}", "wukong_net::reactor::refusals")) {
         wait_for(&line, TIMEOUT, || server.log().contains(&line).then_some(()));

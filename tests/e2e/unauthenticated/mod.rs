@@ -1,5 +1,5 @@
-//! People whom nobody let in, at the ports of clients: who they may be, what they may hold, whom they can disturb, and what the operator
-//! learns of them. Against the real server.
+//! Tests unauthenticated connections on the client ports of a real server: authentication, resource limits, isolation
+//! from other users, and logging.
 
 mod limits;
 mod logins;

@@ -1,18 +1,20 @@
-//! The consequences that the vectors name, looked for on a live connection.
+//! Checks that the server reacts on a live connection with the outcome that a wire vector specifies. Each check returns
+//! a description of the mismatch as its error.
 
 use super::raw_conn::{RawConn, ReadResult};
 use std::time::Duration;
 use wukong_proto::{Frame, ReasonCode};
 use wukong_tests::support::TIMEOUT;
 
-/// What must not happen would do so within this.
+/// Time to wait before concluding that the server does not react.
 const SILENCE_WINDOW: Duration = Duration::from_millis(400);
 
-/// The `refused-close` timeout of the server. It must exceed `QUIET`.
+/// The server's `refused-close` timeout in milliseconds. Must be longer than `SILENCE_WINDOW`.
 pub const REFUSED_CLOSE_MS: u64 = 600;
 
 type CheckResult = Result<(), String>;
 
+/// Expects the server to close the connection without sending another frame.
 pub fn closed(conn: &mut RawConn) -> CheckResult {
     match conn.read_frame(TIMEOUT) {
         ReadResult::Closed => Ok(()),
@@ -20,17 +22,19 @@ pub fn closed(conn: &mut RawConn) -> CheckResult {
     }
 }
 
-/// A login was refused: the client is given time to go.
+/// Expects the server to close the connection after a delay. After a rejected login, the delay lets the client close
+/// first.
 pub fn delayed_close(conn: &mut RawConn) -> CheckResult {
     match conn.read_frame(TIMEOUT) {
         ReadResult::Closed if conn.last_write.elapsed() < SILENCE_WINDOW => {
             Err("the server closed the connection too early".into())
         }
         ReadResult::Closed => Ok(()),
-        result => Err(format!("expected the connection to close in the end, got {result:?}")),
+        result => Err(format!("expected the connection to close after a delay, got {result:?}")),
     }
 }
 
+/// Expects any frame and returns it.
 pub fn frame(conn: &mut RawConn) -> Result<Frame, String> {
     match conn.read_frame(TIMEOUT) {
         ReadResult::Frame(frame) => Ok(*frame),
@@ -38,6 +42,7 @@ pub fn frame(conn: &mut RawConn) -> Result<Frame, String> {
     }
 }
 
+/// Expects a CONNACK with the reason code `reason`.
 pub fn conn_ack(conn: &mut RawConn, reason: u8) -> Result<wukong_proto::ConnAck, String> {
     match frame(conn)? {
         Frame::ConnAck(ack) if ack.reason == ReasonCode(reason) => Ok(ack),
@@ -45,10 +50,11 @@ pub fn conn_ack(conn: &mut RawConn, reason: u8) -> Result<wukong_proto::ConnAck,
     }
 }
 
+/// Expects a SENDACK whose reason code satisfies `is_allowed`.
 pub fn send_ack(conn: &mut RawConn, is_allowed: impl Fn(u8) -> bool) -> Result<wukong_proto::SendAck, String> {
     match frame(conn)? {
         Frame::SendAck(ack) if is_allowed(ack.reason.0) => Ok(ack),
-        other => Err(format!("expected another SENDACK, got {other:?}")),
+        other => Err(format!("expected SENDACK with an allowed reason code, got {other:?}")),
     }
 }
 
@@ -59,7 +65,7 @@ fn pong(conn: &mut RawConn) -> CheckResult {
     }
 }
 
-/// The connection is open and owes nothing: a PING gives one PONG and nothing else.
+/// Checks that the connection is open and has no pending frames: the next frame after a PING (0x70) must be a PONG.
 pub fn alive(conn: &mut RawConn) -> CheckResult {
     conn.write(&[0x70]);
     pong(conn)
@@ -68,24 +74,27 @@ pub fn alive(conn: &mut RawConn) -> CheckResult {
 fn silence(conn: &mut RawConn) -> CheckResult {
     match conn.read_frame(SILENCE_WINDOW) {
         ReadResult::Timeout => Ok(()),
-        result => Err(format!("expected silence, got {result:?}")),
+        result => Err(format!("expected no response, got {result:?}")),
     }
 }
 
-/// `expected` as the vectors write it; `sends` tells that the bytes hold a SEND.
+/// Checks the outcome `expected`, which is the `expected` field of a vector.
+///
+/// `unauthenticated` is `true` if the vector was sent before login. `has_send` is `true` if it starts with a SEND
+/// frame.
 pub fn outcome(conn: &mut RawConn, expected: &str, unauthenticated: bool, has_send: bool) -> CheckResult {
     let parse_reason = |prefix: &str| expected.strip_prefix(prefix)?.split(',').next()?.parse::<u8>().ok();
     if let Some(reason) = parse_reason("connack:") {
         let ack = conn_ack(conn, reason)?;
         if !ack.server_key.is_empty() || !ack.salt.is_empty() || ack.time_diff != 0 {
-            return Err(format!("a refusal gives nothing away: {ack:?}"));
+            return Err(format!("a rejected login must not reveal the key, salt or server time: {ack:?}"));
         }
         return delayed_close(conn);
     }
     if let Some(reason) = parse_reason("sendack:") {
         let ack = send_ack(conn, |r| r == reason)?;
         if ack.message_seq != 0 {
-            return Err(format!("a refused message has no seq: {ack:?}"));
+            return Err(format!("a rejected message must have seq 0: {ack:?}"));
         }
         return alive(conn);
     }
@@ -107,6 +116,6 @@ pub fn outcome(conn: &mut RawConn, expected: &str, unauthenticated: bool, has_se
                 other => Err(format!("expected SUBACK or PONG, got {other:?}")),
             }
         }
-        _ => Err(format!("this test does not know the consequence '{expected}'")),
+        _ => Err(format!("unknown expected outcome '{expected}' in the vector")),
     }
 }

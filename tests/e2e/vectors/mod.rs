@@ -1,5 +1,6 @@
-//! The wire vectors against a live server: each malformed input has the consequence that the specification names, on TCP and
-//! on WebSocket; each frame that a client may send is taken.
+//! Runs the wire protocol test vectors against a live server, over both TCP and WebSocket.
+//!
+//! Each malformed input must have the outcome that the spec defines, and each valid client frame must be accepted.
 
 mod expect;
 mod raw_conn;
@@ -13,15 +14,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use wukong_proto::Frame;
 use wukong_tests::support::{Options, Server};
 
-/// Connections at a time: most of a case is waiting.
+/// Number of cases that run concurrently. Each case spends most of its time waiting.
 const CONCURRENCY: usize = 8;
 
 fn load_vectors() -> Value {
     let path = wukong_tests::workspace_root().join("proto/tests/vectors/wire-vectors.json");
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    serde_json::from_str(&text).expect("the vectors are JSON")
+    serde_json::from_str(&text).expect("wire-vectors.json is valid JSON")
 }
 
+/// One vector, to be run over one transport.
 struct Case {
     name: String,
     transport: Transport,
@@ -34,27 +36,28 @@ impl Case {
     }
 
     fn version(&self) -> u8 {
-        self.vector["version"].as_u64().expect("a version") as u8
+        self.vector["version"].as_u64().expect("the vector has a version") as u8
     }
 
-    /// Somebody else in each case, so that none disturbs another.
+    /// Returns a uid that is unique to this case, so that cases do not interfere with each other.
     fn uid(&self) -> String {
         format!("{}-{:?}", self.name, self.transport)
     }
 }
 
+/// Returns a TCP case and a WebSocket case for each vector in `list` that satisfies `predicate`.
 fn build_cases(list: &Value, predicate: impl Fn(&Value) -> bool) -> Vec<Case> {
-    let list = list.as_array().expect("a list").iter().filter(|v| predicate(v));
+    let list = list.as_array().expect("expected a JSON array").iter().filter(|v| predicate(v));
     let transports = [Transport::Tcp, Transport::Ws];
     let case = |v: &Value, transport| Case {
-        name: v["name"].as_str().expect("a name").to_owned(),
+        name: v["name"].as_str().expect("the vector has a name").to_owned(),
         transport,
         vector: v.clone(),
     };
     list.flat_map(|v| transports.map(|t| case(v, t))).collect()
 }
 
-/// Runs all cases, several at a time, and fails with the list of those that failed.
+/// Runs all cases concurrently, and panics with the list of failures if there are any.
 fn run_cases(suite_name: &str, cases: &[Case], check: impl Fn(&Case) -> Result<(), String> + Sync) {
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
@@ -64,14 +67,14 @@ fn run_cases(suite_name: &str, cases: &[Case], check: impl Fn(&Case) -> Result<(
                     if let Err(reason) = check(case) {
                         failed
                             .lock()
-                            .expect("no panic")
+                            .expect("lock poisoned")
                             .push(format!("{} over {:?}: {reason}", case.name, case.transport));
                     }
                 }
             });
         }
     });
-    let mut failed = failed.into_inner().expect("no panic");
+    let mut failed = failed.into_inner().expect("lock poisoned");
     failed.sort();
     println!("{suite_name}: passed {} of {}", cases.len() - failed.len(), cases.len());
     assert!(failed.is_empty(), "{suite_name}: {} failed\n  {}", failed.len(), failed.join("\n  "));
@@ -85,7 +88,7 @@ fn malformed_input_has_specified_outcome() {
         Options::default().shorten_timeout("refused-close", expect::REFUSED_CLOSE_MS).env("WK_LOG", "debug"),
     );
     let cases = build_cases(&vectors["malformed"], |_| true);
-    assert!(cases.len() >= 2 * 58, "the vectors lack some: {}", cases.len());
+    assert!(cases.len() >= 2 * 58, "some vectors are missing: only {} cases", cases.len());
     run_cases("malformed", &cases, |case| {
         let bytes = unhex(case.str_field("hex"));
         let expected = case.str_field("expected");
@@ -100,7 +103,7 @@ fn malformed_input_has_specified_outcome() {
         expect::outcome(&mut conn, expected, false, has_send)
     });
     server.assert_no_login_timed_out();
-    assert!(server.api().get("/health").status == 200, "the server is well afterwards");
+    assert!(server.api().get("/health").status == 200, "the server is still healthy");
 }
 
 #[test]
@@ -110,10 +113,11 @@ fn every_protocol_version_can_connect() {
     let server = Server::start(Options::default().shorten_timeout("refused-close", expect::REFUSED_CLOSE_MS));
     let mut cases = build_cases(&vectors["frames"], |v| v["frame"] == "CONNECT");
     for transport in [Transport::Tcp, Transport::Ws] {
-        // The vectors begin with version 2; the layout is the same.
-        let mut vector = cases.iter().find(|c| c.name == "connect-v2").expect("there").vector.clone();
+        // There is no vector for version 1. Derive it from version 2, which has the same layout.
+        let mut vector =
+            cases.iter().find(|c| c.name == "connect-v2").expect("the connect-v2 vector exists").vector.clone();
         vector["version"] = 1.into();
-        let mut bytes = unhex(vector["hex"].as_str().expect("hex"));
+        let mut bytes = unhex(vector["hex"].as_str().expect("the vector has a hex field"));
         bytes[2] = 1;
         vector["hex"] = bytes.iter().map(|b| format!("{b:02x}")).collect::<String>().into();
         cases.push(Case { name: "connect-v1".into(), transport, vector });
@@ -127,11 +131,11 @@ fn every_protocol_version_can_connect() {
         }
         let ack = expect::conn_ack(&mut conn, 1)?;
         let is_salt_valid = ack.salt.len() == 16 && ack.salt.bytes().all(|b| b.is_ascii_alphanumeric());
-        // The flag and the version at 4 and above, never below; the node's id likewise.
+        // CONNACK includes the server version and the node id if and only if the client's version is at least 4.
         let are_v4_fields_valid =
             (ack.server_version, ack.node_id != 0) == ((version >= 4).then_some(version), version >= 4);
         if !is_salt_valid || !are_v4_fields_valid || ack.server_key.len() != 44 {
-            return Err(format!("not the CONNACK of version {version}: {ack:?}"));
+            return Err(format!("invalid CONNACK for version {version}: {ack:?}"));
         }
         fixed_keys.derive_live_keys(&ack);
         expect::alive(&mut conn)
@@ -159,8 +163,9 @@ fn every_client_frame_is_accepted() {
     });
 }
 
-/// The published SDK sends with the keys of its former session when it reconnects and the CONNACK is not there yet, and again
-/// after it with the right ones. The first copy may be refused or dropped; the second one is stored, once.
+/// When the published SDK reconnects, it sends a message with the keys of the previous session before the CONNACK
+/// arrives. It then resends the message with the new keys. The server may reject or drop the first copy, and must store
+/// the second copy exactly once.
 #[test]
 fn send_before_connack_is_stored_once_when_resent() {
     let vectors = load_vectors();
@@ -181,30 +186,30 @@ fn send_before_connack_is_stored_once_when_resent() {
         conn.write(&resend);
         let duplicate_ack = expect::send_ack(&mut conn, |r| r == 1)?;
         if (ack.message_id, ack.message_seq) != (duplicate_ack.message_id, duplicate_ack.message_seq) {
-            return Err(format!("stored twice: {ack:?} and {duplicate_ack:?}"));
+            return Err(format!("the message was stored twice: {ack:?} and {duplicate_ack:?}"));
         }
         expect::alive(&mut conn)
     });
 }
 
-/// One SENDACK, with what belongs to this SEND.
+/// Reads one SENDACK and checks that it matches the SEND of `case`.
 fn check_send_ack(case: &Case, conn: &mut RawConn, version: u8) -> Result<(), String> {
     let fields = &case.vector["fields"];
     let number = |name: &str| fields[name].as_u64().unwrap_or_default();
     let no_encrypt = number("setting") & 0x10 != 0;
     let signed = fields["msgKey"] != "";
     let is_allowed = |reason: u8| match (signed || no_encrypt, number("channelType")) {
-        // Plaintext on an encrypted session, and not marked so.
+        // The payload is plaintext, but the session is encrypted and the no-encrypt bit is not set.
         (false, _) => reason == 9,
         (true, 1) => reason == 1,
-        // Nobody made that group.
+        // The group does not exist, so the message is rejected, but not because of its encryption.
         (true, _) => reason != 9 && reason != 1,
     };
     let ack = expect::send_ack(conn, is_allowed)?;
     let expected_msg_no = if version >= 6 { fields["clientMsgNo"].as_str().unwrap_or_default() } else { "" };
     let is_seq_valid = (ack.message_seq > 0) == (ack.reason.0 == 1);
     if u64::from(ack.client_seq) != number("clientSeq") || *ack.client_msg_no != *expected_msg_no || !is_seq_valid {
-        return Err(format!("this SENDACK answers another SEND: {:?}", Frame::SendAck(ack)));
+        return Err(format!("the SENDACK does not match the SEND: {:?}", Frame::SendAck(ack)));
     }
     Ok(())
 }

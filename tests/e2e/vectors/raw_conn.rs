@@ -1,4 +1,4 @@
-//! A raw connection to the server, over either transport: any bytes out, whole frames in.
+//! A low-level TCP or WebSocket connection to the server. It writes arbitrary bytes and reads decoded frames.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -13,43 +13,52 @@ pub enum Transport {
     Ws,
 }
 
-/// What came within the time given.
+/// The result of [`RawConn::read_frame`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadResult {
     Frame(Box<Frame>),
     Closed,
     Timeout,
-    /// Bytes that are no frame, or no WebSocket.
+    /// The server sent an invalid frame or violated the WebSocket protocol. Holds the error message.
     Malformed(String),
 }
 
+/// A connection that does not validate the bytes that it writes.
 pub struct RawConn {
     stream: TcpStream,
+    /// The WebSocket state, or `None` for plain TCP.
     ws: Option<WebSocket>,
     decoder: Decoder,
-    /// The time at which the most recent write began.
+    /// The start time of the most recent write.
     pub last_write: Instant,
 }
 
 impl RawConn {
+    /// Connects and, for WebSocket, completes the upgrade. `version` is the protocol version used to decode frames.
     pub fn open(server: &Server, transport: Transport, version: u8) -> RawConn {
         let addr = if transport == Transport::Tcp { server.tcp() } else { server.ws() };
-        let stream = TcpStream::connect(&addr).expect("the server listens");
-        stream.set_nodelay(true).expect("an option");
+        let stream = TcpStream::connect(&addr).expect("failed to connect to the server");
+        stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
         let mut conn = RawConn { stream, ws: None, decoder: Decoder::new(version), last_write: Instant::now() };
         if transport == Transport::Ws {
-            conn.ws = Some(WebSocket::open(&addr).expect("an address"));
+            conn.ws = Some(WebSocket::open(&addr).expect("failed to start the WebSocket handshake"));
             conn.flush();
             let deadline = Instant::now() + TIMEOUT;
             while !conn.ws.as_ref().is_some_and(WebSocket::is_open) {
-                assert!(Instant::now() < deadline, "the upgrade is not answered");
-                assert_eq!(conn.read_frame(Duration::from_millis(20)), ReadResult::Timeout, "an answer to nothing");
+                assert!(Instant::now() < deadline, "the WebSocket upgrade timed out");
+                assert_eq!(
+                    conn.read_frame(Duration::from_millis(20)),
+                    ReadResult::Timeout,
+                    "expected no frame during the upgrade"
+                );
             }
         }
         conn
     }
 
-    /// Sends bytes; as one message over WebSocket. A server that has closed already is seen by the next read.
+    /// Writes `bytes`, as a single message if the transport is WebSocket.
+    ///
+    /// Write errors are ignored. If the server has closed the connection, the next read reports it.
     pub fn write(&mut self, bytes: &[u8]) {
         self.last_write = Instant::now();
         match &mut self.ws {
@@ -67,6 +76,7 @@ impl RawConn {
         }
     }
 
+    /// Waits up to `timeout` for the next frame.
     pub fn read_frame(&mut self, timeout: Duration) -> ReadResult {
         let deadline = Instant::now() + timeout;
         let mut chunk = [0; 8192];
@@ -83,7 +93,9 @@ impl RawConn {
                 }
             }
             let remaining = deadline.saturating_duration_since(Instant::now());
-            self.stream.set_read_timeout(Some(remaining.max(Duration::from_millis(1)))).expect("a time-out");
+            self.stream
+                .set_read_timeout(Some(remaining.max(Duration::from_millis(1))))
+                .expect("failed to set the read timeout");
             match self.stream.read(&mut chunk) {
                 Ok(0) => return ReadResult::Closed,
                 Ok(n) => match &mut self.ws {
@@ -101,7 +113,10 @@ impl RawConn {
         }
     }
 
-    /// Takes one payload out of the WebSocket; `Nothing` if it gave one to the decoder.
+    /// Moves one WebSocket message into the decoder.
+    ///
+    /// Returns `Some(ReadResult::Timeout)` if a message was moved, so that the caller decodes again. Returns `None` if
+    /// no complete message is buffered or the transport is TCP.
     fn poll_websocket(&mut self) -> Option<ReadResult> {
         match self.ws.as_mut()?.poll() {
             Ok(Some(payload)) => {

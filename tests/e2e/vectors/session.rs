@@ -1,5 +1,7 @@
-//! Sessions made with the fixed key pair of the vectors on the client's side: what was signed and encrypted for the server's
-//! fixed pair is translated to the key that the live server drew.
+//! Logs in with the fixed client key pair of the vectors.
+//!
+//! The vectors were encrypted and signed for a fixed server key pair, but a live server generates a random one. This
+//! module therefore re-encrypts and re-signs SEND frames with the keys of the live session.
 
 use super::raw_conn::{RawConn, ReadResult, Transport};
 use aes::cipher::block_padding::NoPadding;
@@ -12,9 +14,11 @@ use wukong_client::crypto::{KeyPair, Keys};
 use wukong_proto::{ConnAck, Connect, Frame, ReasonCode, Send, Text, decode_one, encode_connect, encode_send};
 use wukong_tests::support::{Server, TIMEOUT};
 
-/// The exchange of keys that the vectors were made with.
+/// The key exchange with which the vectors were generated.
 pub struct FixedKeys {
+    /// The client's private key.
     secret: [u8; 32],
+    /// The client's public key, as sent in CONNECT.
     pub client_key: String,
     aes_key: String,
     salt: String,
@@ -22,19 +26,24 @@ pub struct FixedKeys {
 }
 
 impl FixedKeys {
+    /// Parses the `key_exchange` object of the vectors.
     pub fn new(exchange: &Value) -> FixedKeys {
-        let field = |name: &str| exchange[name].as_str().unwrap_or_else(|| panic!("no {name}")).to_owned();
-        let secret: [u8; 32] = unhex(&field("clientPrivHex")).try_into().expect("32 bytes");
-        let keys = KeyPair::new(secret).derive_keys(&field("serverKey"), &field("salt")).expect("usable keys");
+        let field = |name: &str| {
+            exchange[name].as_str().unwrap_or_else(|| panic!("key_exchange has no field {name}")).to_owned()
+        };
+        let secret: [u8; 32] = unhex(&field("clientPrivHex")).try_into().expect("the private key has 32 bytes");
+        let keys =
+            KeyPair::new(secret).derive_keys(&field("serverKey"), &field("salt")).expect("the fixed keys are valid");
         let (client_key, aes_key, salt) = (field("clientKey"), field("aesKey"), field("salt"));
         FixedKeys { secret, client_key, aes_key, salt, keys }
     }
 
+    /// Derives the session keys from the fixed client key and the CONNACK of a live server.
     pub fn derive_live_keys(&self, ack: &ConnAck) -> Keys {
-        KeyPair::new(self.secret).derive_keys(&ack.server_key, &ack.salt).expect("usable keys in CONNACK")
+        KeyPair::new(self.secret).derive_keys(&ack.server_key, &ack.salt).expect("the CONNACK has a valid key and salt")
     }
 
-    /// Without any look at the padding.
+    /// Decrypts with the fixed key, without validating or removing the padding.
     fn decrypt(&self, ciphertext: &[u8]) -> Option<Vec<u8>> {
         let (key, iv) = (self.aes_key.as_bytes().try_into().ok()?, self.salt.as_bytes().try_into().ok()?);
         let (key, iv): ([u8; 16], [u8; 16]) = (key, iv);
@@ -42,7 +51,9 @@ impl FixedKeys {
         decryptor.decrypt_padded_vec_mut::<NoPadding>(ciphertext).ok()
     }
 
-    /// A SEND with the same strengths and defects under the live keys; anything else as it is.
+    /// Re-encrypts and re-signs a SEND frame with `live_keys`. Returns any other input unchanged.
+    ///
+    /// Deliberate errors in the vector, such as a wrong signature or invalid padding, are preserved.
     pub fn reencrypt_send(&self, bytes: &[u8], version: u8, live_keys: &Keys) -> Vec<u8> {
         let Ok(Some((Frame::Send(old), consumed))) = decode_one(&Bytes::copy_from_slice(bytes), version) else {
             return bytes.to_vec();
@@ -56,7 +67,7 @@ impl FixedKeys {
             new.msg_key = new_signature.to_uppercase().as_str().into();
         }
         let mut out = BytesMut::new();
-        encode_send(&new, version, &mut out).expect("as long as before");
+        encode_send(&new, version, &mut out).expect("the frame has the same length as before");
         out.extend_from_slice(&bytes[consumed..]);
         out.to_vec()
     }
@@ -66,22 +77,23 @@ impl FixedKeys {
         let Some(plaintext) = ciphertext.and_then(|c| self.decrypt(&c)) else {
             return payload.clone();
         };
-        // CBC: without the block that the padding adds it is the cipher of the plain blocks as they are.
-        let ciphertext = STANDARD.decode(live_keys.encrypt(&plaintext)).expect("base64");
+        // `plaintext` still has its original padding, and `encrypt` appends another padding block. In CBC mode,
+        // dropping that last block leaves the ciphertext of exactly `plaintext`.
+        let ciphertext = STANDARD.decode(live_keys.encrypt(&plaintext)).expect("encrypt returns base64");
         STANDARD.encode(&ciphertext[..plaintext.len()]).into()
     }
 }
 
 fn signature_to_string(hex: [u8; 32]) -> String {
-    String::from_utf8(hex.to_vec()).expect("hexadecimal digits")
+    String::from_utf8(hex.to_vec()).expect("the signature is ASCII hex")
 }
 
 pub fn unhex(hex: &str) -> Vec<u8> {
     assert!(hex.len().is_multiple_of(2) && hex.is_ascii(), "not hexadecimal: {hex}");
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal")).collect()
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("invalid hex digit")).collect()
 }
 
-/// A CONNECT of `uid` with the client's fixed key.
+/// Encodes a CONNECT frame for `uid` with the fixed client key.
 pub fn connect_frame(fixed_keys: &FixedKeys, uid: &str, version: u8) -> Vec<u8> {
     let connect = Connect {
         version,
@@ -93,11 +105,11 @@ pub fn connect_frame(fixed_keys: &FixedKeys, uid: &str, version: u8) -> Vec<u8> 
         ..Connect::default()
     };
     let mut out = BytesMut::new();
-    encode_connect(&connect, &mut out).expect("it fits");
+    encode_connect(&connect, &mut out).expect("failed to encode CONNECT");
     out.to_vec()
 }
 
-/// A connection that is logged in.
+/// Opens a connection and logs in as `uid`. Returns the connection and its session keys.
 pub fn login(server: &Server, transport: Transport, fixed_keys: &FixedKeys, uid: &str, version: u8) -> (RawConn, Keys) {
     let mut conn = RawConn::open(server, transport, version);
     conn.write(&connect_frame(fixed_keys, uid, version));
@@ -107,8 +119,8 @@ pub fn login(server: &Server, transport: Transport, fixed_keys: &FixedKeys, uid:
                 let live_keys = fixed_keys.derive_live_keys(&ack);
                 (conn, live_keys)
             }
-            other => panic!("{uid} is not let in: {other:?}"),
+            other => panic!("login of {uid} failed: {other:?}"),
         },
-        other => panic!("{uid} is not let in: {other:?}"),
+        other => panic!("login of {uid} failed: {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The chat page (`web/tests/chat*.mjs`).
+//! Browser tests for the chat page. Each test starts servers and runs one of the scripts `web/tests/chat*.mjs`.
 
 use serde_json::json;
 use wukong_tests::support::pages::{demo_addr, with_demo};
@@ -6,7 +6,7 @@ use wukong_tests::support::tls::self_signed;
 use wukong_tests::support::{Cluster, Server, TempDir, browser};
 
 fn page_url(server: &Server) -> String {
-    format!("http://{}/", demo_addr(server).expect("the page is served"))
+    format!("http://{}/", demo_addr(server).expect("the chat page is enabled"))
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn users_chat_across_three_nodes() {
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn page_works_over_tls_and_does_not_bypass_tokens() {
-    let (secret, dir) = ("of the manager", TempDir::new());
+    let (secret, dir) = ("manager-secret", TempDir::new());
     self_signed(dir.path());
     let options = with_demo()
         .arg("--token-auth")

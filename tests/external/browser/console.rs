@@ -1,4 +1,5 @@
-//! The pages of the console (`web/tests/console-*.mjs`, docs/operations/console.md).
+//! Browser tests for the console (docs/operations/console.md). Each test starts servers and runs one of the scripts
+//! `web/tests/console-*.mjs`.
 
 use serde_json::{Value, json};
 use std::fs;
@@ -9,16 +10,19 @@ use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Cluster, Options, Server, TempDir, browser};
 use wukong_tests::workspace_root;
 
-/// Where the script plays the back end, and two plugins: one that prints its secret, and one that never starts.
+/// The webhook backend port and the plugins that the console tests use.
 struct Fixture {
+    /// The port on which the browser script runs a webhook backend.
     backend_port: Port,
+    /// A directory with two plugins: one prints its secret config value, and the other always fails to start.
     plugin_dir: TempDir,
 }
 
 impl Fixture {
     fn new() -> Self {
         require_python();
-        let example = fs::read_to_string(workspace_root().join("docs/example_plugin.py")).expect("the example");
+        let example = fs::read_to_string(workspace_root().join("docs/example_plugin.py"))
+            .expect("failed to read the example plugin");
         let verbose =
             example.replace(r#""The word to hide")"#, r#""The word to hide"), ("key", "secret", "API key")"#).replace(
                 "self.config = json.loads(body)",
@@ -28,8 +32,9 @@ impl Fixture {
         let plugin_dir = TempDir::new();
         for (name, text) in [("example.wkp", verbose.as_str()), ("translate.wkp", broken)] {
             let path = plugin_dir.path().join(name);
-            fs::write(&path, text).expect("written");
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).expect("executable");
+            fs::write(&path, text).expect("failed to write the plugin");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o700))
+                .expect("failed to make the plugin executable");
         }
         Self { backend_port: Port::claim(), plugin_dir }
     }
@@ -45,10 +50,8 @@ impl Fixture {
     }
 
     fn run(&self, script: &str, nodes: &[Server]) {
-        browser::run(
-            script,
-            &json!({"nodes": nodes.iter().map(Server::ready_info).collect::<Value>(), "backendPort": self.backend_port.number()}),
-        );
+        let nodes: Value = nodes.iter().map(Server::ready_info).collect();
+        browser::run(script, &json!({"nodes": nodes, "backendPort": self.backend_port.number()}));
     }
 }
 
@@ -63,10 +66,11 @@ fn every_page_shows_cluster_activity() {
 #[ignore = "needs Node.js and Chromium, and Python 3"]
 fn read_only_user_works_with_keyboard_chinese_and_dark_mobile_view() {
     let fixture = Fixture::new();
-    fixture.run("console-read-only.mjs", &[Server::start(fixture.options().arg("--auth-user=rita:her password:[*:r]"))]);
+    fixture
+        .run("console-read-only.mjs", &[Server::start(fixture.options().arg("--auth-user=rita:her password:[*:r]"))]);
 }
 
-/// `CHANNELS=100000` and `--nocapture` make it the measurement of docs/operations/console.md.
+/// Run with `CHANNELS=100000` and `--nocapture` to reproduce the measurement in docs/operations/console.md.
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn start_page_is_small_and_requests_no_lists() {

@@ -1,4 +1,4 @@
-//! The web pages in a real browser. The scripts are in `web/tests`.
+//! Tests for the chat page and the console in a real browser. The browser scripts are in `web/tests`.
 
 mod chat;
 mod console;

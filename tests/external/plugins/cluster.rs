@@ -1,4 +1,4 @@
-//! Plugins on three nodes, of which one dies and comes back (docs/operations/cluster.md).
+//! Tests plugins in a cluster of three nodes, including node crashes and restarts (docs/operations/cluster.md).
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use wukong_tests::support::hooks::{pluck, send_text, text};
 use wukong_tests::support::plugins::probe_script;
 use wukong_tests::support::{Cluster, Server, wait_until};
 
-/// Runs probe.py under one of these numbers at each node.
+/// Installs `probe.py` on each node under the corresponding plugin number, and waits until all three are running.
 fn install(cluster: &Cluster, plugin_nos: [&str; 3]) {
     for (node, plugin_no) in cluster.nodes.iter().zip(plugin_nos) {
         let file = node.dir().join(format!("plugins/{plugin_no}.wkp"));
@@ -20,12 +20,13 @@ fn install(cluster: &Cluster, plugin_nos: [&str; 3]) {
     }
     for (id, plugin_no) in (1..).zip(plugin_nos) {
         let is_running = |row: &Value| row["no"] == plugin_no && row["status"] == 1 && row["node_id"] == id;
-        wait_until("a plugin", || {
+        wait_until("the plugin to start", || {
             list(&get(&cluster.nodes[0], &format!("/plugins?node_id={id}"))).iter().any(is_running)
         });
     }
 }
 
+/// Returns the list or value `key` that the probe plugin `plugin_no` has recorded on `node`.
 fn probe_observed(node: &Server, plugin_no: &str, key: &str) -> Value {
     get(node, &format!("/plugins/{plugin_no}/seen"))[key].take()
 }
@@ -43,7 +44,7 @@ fn bot_binding(uid: &str) -> Value {
 fn plugin_config_and_bindings_are_consistent_across_nodes() {
     let mut cluster = start("--plugin-timeout=4s");
     install(&cluster, ["a", "a", "b"]);
-    assert!(get(&cluster.nodes[0], "/hooks")["warnings"].to_string().contains("node 3 does not ask a,"));
+    assert!(get(&cluster.nodes[0], "/hooks")["warnings"].to_string().contains("node 3 does not call interceptor a,"));
     configure(&cluster.nodes[1], "first");
     install(&cluster, ["b", "b", "a"]);
     post(&cluster.nodes[0], "/plugin/bind", bot_binding("bob"));
@@ -56,21 +57,26 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
     for ((node, group), id) in cluster.nodes.iter().zip(&groups).zip(1..) {
         assert_eq!(probe_observed(node, "a", "config")["name"], "first");
         assert_eq!(send_text(&mut ann, group, 2, Flags::default(), "hi").reason.0, 1);
-        wait_until("the bot", || probe_observed(node, "a", "received")[0] == json!(["ann", "bob", group, "hi+a+b"]));
+        wait_until("the bot to receive the message", || {
+            probe_observed(node, "a", "received")[0] == json!(["ann", "bob", group, "hi+a+b"])
+        });
         assert_eq!(call("/cluster/channels/belongNode", json!({"1": [{"1": group, "2": 2}]}), "1.1"), json!([id]));
         let page = call("/plugin/httpForward", json!({"1": "a", "2": id, "3": {"2": "/seen"}}), "3");
         assert!(text(&page[0]).contains(text(&probe_observed(node, "a", "socket"))));
     }
 
-    // A debt that the third node made goes to the same plugin at a node that installed them in another order.
+    // A hook task that node 3 recorded must reach the same plugin on another node, although that node installed the
+    // plugins in a different order.
     fs::remove_file(cluster.nodes[2].dir().join("plugins/a.wkp")).unwrap();
-    wait_until("its end", || get(&cluster.nodes[2], "/plugins")[0]["status"] != 1);
-    send(&cluster.nodes[0], &groups[2..], "owed");
-    wait_until("the other plugin", || probe_observed(&cluster.nodes[2], "b", "stored").to_string().contains("owed"));
+    wait_until("plugin a to stop", || get(&cluster.nodes[2], "/plugins")[0]["status"] != 1);
+    send(&cluster.nodes[0], &groups[2..], "pending");
+    wait_until("plugin b to receive the message", || {
+        probe_observed(&cluster.nodes[2], "b", "stored").to_string().contains("pending")
+    });
     kill_third(&mut cluster);
     for key in ["stored", "received"] {
         wait_until(key, || {
-            cluster.nodes[..2].iter().any(|node| probe_observed(node, "a", key).to_string().contains("owed"))
+            cluster.nodes[..2].iter().any(|node| probe_observed(node, "a", key).to_string().contains("pending"))
         });
     }
 
@@ -85,7 +91,9 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
     cluster.nodes[1].kill9();
     assert!(cluster.nodes[0].api().post("/plugin/bind", &bot_binding("eve")).body.contains("nothing was changed"));
     cluster.launch();
-    wait_until("what it missed", || get(&cluster.nodes[2], "/plugins")[0]["config"]["name"] == "second");
+    wait_until("node 3 to get the config that it missed", || {
+        get(&cluster.nodes[2], "/plugins")[0]["config"]["name"] == "second"
+    });
     for node in &cluster.nodes {
         let bots = pluck(list(&get(node, "/plugin/bind")), "uid");
         assert_eq!(bots.iter().map(text).collect::<BTreeSet<_>>(), ["cid", "dan"].into());

@@ -1,4 +1,4 @@
-//! How plugins start, fail and end.
+//! Tests how the server starts, restarts and stops plugins, and how it handles plugins that fail.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use wukong_tests::support::plugins::{World, probe_script};
 use wukong_tests::support::{Options, TIMEOUT, TempDir, wait_for, wait_until};
 
+/// Makes plugin `a` fail by sending it `command`. Asserts that only that message is rejected, that the server logs
+/// `expected_log`, and that later messages skip the plugin until it has restarted.
 fn assert_only_one_message_fails(command: &str, expected_log: &str) {
     let w = World::start(Options::default(), &[("a", 1), ("b", 0)]);
     let (mut ann, release) = (w.connect("ann"), w.block_restart("a"));
@@ -25,7 +27,7 @@ fn assert_only_one_message_fails(command: &str, expected_log: &str) {
 #[test]
 #[ignore = "needs Python 3"]
 fn crashed_plugin_fails_only_one_message() {
-    assert_only_one_message_fails("die", "it ended (exit status: 3)");
+    assert_only_one_message_fails("crash", "the plugin exited (exit status: 3)");
 }
 
 #[test]
@@ -39,7 +41,7 @@ fn flooding_plugin_fails_only_one_message() {
 #[ignore = "needs Python 3"]
 fn plugin_protocol_violation_fails_only_one_message() {
     assert_only_one_message_fails("huge", "a frame of 2130706432 bytes");
-    assert_only_one_message_fails("garbage", "does not begin with WUKONG");
+    assert_only_one_message_fails("garbage", "does not start with WUKONG");
 }
 
 #[test]
@@ -51,7 +53,7 @@ fn hung_plugin_fails_only_one_of_many_waiting_messages() {
     let mut reasons: Vec<u8> = users.iter_mut().map(|user| user.next_ack_reason()).collect();
     reasons.sort_unstable();
     assert_eq!(reasons, [1, 1, 1, 1, 1, 1, 1, 15]);
-    assert_eq!(w.probe_observed("b", "asked").as_array().unwrap().len(), 7);
+    assert_eq!(w.probe_observed("b", "intercepted").as_array().unwrap().len(), 7);
     w.wait_until_running("a");
     assert_eq!(w.processes("a"), (2, 1));
     assert!(w.plugin_info("a")["last_error"].as_str().unwrap().contains("hangs"));
@@ -62,8 +64,8 @@ fn hung_plugin_fails_only_one_of_many_waiting_messages() {
 fn excess_plugin_output_is_dropped() {
     let w = World::start(Options::default(), &[("a", 0)]);
     assert_eq!(w.connect("ann").send_to_bob("print"), 1);
-    w.wait_for_log("the rest is dropped");
-    assert!((1..1_000).contains(&w.server.log().matches("a.wkp: chatter").count()));
+    w.wait_for_log("plugin output exceeds the rate limit; dropping lines");
+    assert!((1..1_000).contains(&w.server.log().matches("file=a.wkp line=noise").count()));
 }
 
 #[test]
@@ -75,9 +77,9 @@ fn messages_are_rejected_while_fail_closed_plugin_is_down() {
     w.install("a", probe_script("a", 0));
     w.wait_until_running("a");
     let release = w.block_restart("a");
-    assert_eq!(["there", "die", "away"].map(|payload| ann.send_to_bob(payload)), [1, 15, 15]);
+    assert_eq!(["there", "crash", "away"].map(|payload| ann.send_to_bob(payload)), [1, 15, 15]);
     release();
-    wait_until("a message to pass", || ann.send_to_bob("back") == 1);
+    wait_until("a message to be accepted", || ann.send_to_bob("back") == 1);
     assert_eq!(w.history(), ["there+a", "back+a"]);
 }
 
@@ -86,7 +88,7 @@ fn messages_are_rejected_while_fail_closed_plugin_is_down() {
 fn fail_open_plugin_failure_rejects_no_message() {
     let w = World::start(Options::default().env("WK_PLUGIN_FAILOPEN", "a"), &[("a", 0)]);
     let mut ann = w.connect("ann");
-    assert_eq!(["reason 4", "error", "die", "away"].map(|payload| ann.send_to_bob(payload)), [4, 1, 1, 1]);
+    assert_eq!(["reason 4", "error", "crash", "away"].map(|payload| ann.send_to_bob(payload)), [4, 1, 1, 1]);
 }
 
 #[test]
@@ -94,7 +96,7 @@ fn fail_open_plugin_failure_rejects_no_message() {
 fn server_restarts_leave_one_process_per_plugin() {
     let mut w = World::start(Options::default(), &[("a", 1), ("b", 0)]);
     for restart in 1..=10 {
-        // Elsewhere a plugin that outlives a server has to connect again to be stopped, which the probe does not.
+        // On other systems, an orphaned plugin is only stopped if it reconnects, which the probe does not do.
         if restart % 2 == 0 && cfg!(target_os = "linux") {
             w.server.kill9();
         } else {
@@ -102,14 +104,14 @@ fn server_restarts_leave_one_process_per_plugin() {
             assert_eq!([w.processes("a"), w.processes("b")], [(restart, 0); 2]);
         }
         w.server.launch();
-        // At once: the first message waits for them.
+        // Send immediately. The server delays the first message until the plugins are running.
         assert_eq!(w.connect("ann").send_to_bob("hi"), 1);
         w.wait_until_running("a");
         w.wait_until_running("b");
     }
-    // On a busy machine the server may give up that wait, and then says so.
+    // On a busy host, the server may stop waiting for a plugin, in which case it logs a warning.
     let checked = w.history().iter().filter(|payload| *payload == "hi+a+b").count();
-    assert!(checked + w.server.log().matches("wait for it no longer").count() >= 10, "{:?}", w.history());
+    assert!(checked + w.server.log().matches("messages no longer wait for it").count() >= 10, "{:?}", w.history());
     assert_eq!([w.processes("a"), w.processes("b")], [(11, 1); 2]);
 }
 
@@ -117,20 +119,22 @@ fn server_restarts_leave_one_process_per_plugin() {
 #[ignore = "needs Python 3"]
 fn plugin_ignoring_stop_and_sigterm_is_killed_with_its_wrapper() {
     let mut w = World::start(Options::default().shorten_timeout("plugin-stop", 200), &[]);
-    w.install(".inner", probe_script("stubborn", 0));
+    w.install(".inner", probe_script("ignores-stop", 0));
     w.install("wrapper", "#!/bin/sh\n./.inner.wkp \"$@\"\necho ended\n");
-    w.wait_until_running("stubborn");
+    w.wait_until_running("ignores-stop");
     assert!(w.server.sigterm().success());
-    wait_until("its end", || w.processes("stubborn") == (1, 0));
+    wait_until("the plugin to exit", || w.processes("ignores-stop") == (1, 0));
 }
 
-/// Starts a server, keeps appending to the plugin `a`, and asserts that the plugin does not start meanwhile.
-/// Returns `None` if this thread stalled for so long that the server was allowed to start it.
+/// Starts a server and keeps appending to the file of plugin `a`. Asserts that the plugin does not start during the
+/// writes.
+///
+/// Returns `None` if this thread stalled for so long that the server was allowed to start the plugin.
 fn install_slowly() -> Option<World> {
-    /// The server starts a file that has not changed for this long (`plugins::limits::FILE_STABLE_DELAY`).
+    /// The server starts a plugin once its file has not changed for this long (`plugins::limits::FILE_STABLE_DELAY`).
     const DEBOUNCE: Duration = Duration::from_secs(1);
     let w = World::start(Options::default(), &[("b", 0)]);
-    // The script is runnable from the first write on, so a premature start is counted.
+    // The script is runnable after the first write, so a premature start would show up in the process count.
     let script = probe_script("a", 1);
     let started = Instant::now();
     let mut previous_write = started;
@@ -160,7 +164,7 @@ fn plugin_starts_restarts_and_stops_as_its_file_changes() {
     wait_until("the new version", || w.plugin_info("a")["priority"] == 2);
     assert_eq!(w.processes("a"), (2, 1));
     fs::remove_file(w.file("a")).unwrap();
-    wait_until("its end", || w.processes("a") == (2, 0) && w.plugin_info("a")["status"] == 3);
+    wait_until("the plugin to stop", || w.processes("a") == (2, 0) && w.plugin_info("a")["status"] == 3);
     fs::write(w.file("plain"), probe_script("plain", 0)).unwrap();
     w.wait_for_log("chmod +x");
 }
@@ -170,11 +174,11 @@ fn plugin_starts_restarts_and_stops_as_its_file_changes() {
 fn later_of_two_files_with_same_plugin_no_runs() {
     let w = World::start(Options::default(), &[("a", 0)]);
     w.install("copy", probe_script("a", 0));
-    w.wait_for_log("a.wkp is stopped while another one has its number");
+    w.wait_for_log("plugin stopped because another plugin has the same number; remove one of them file=a.wkp");
     w.wait_until_running("a");
     assert_eq!((w.processes("a"), w.plugin_info("a")["name"].as_str()), ((2, 1), Some("copy.wkp")));
     fs::remove_file(w.file("copy")).unwrap();
-    wait_until("the first one", || w.plugin_info("a")["name"] == "a.wkp" && w.processes("a") == (3, 1));
+    wait_until("a.wkp to run again", || w.plugin_info("a")["name"] == "a.wkp" && w.processes("a") == (3, 1));
 }
 
 fn socket_path(w: &World) -> PathBuf {
@@ -203,7 +207,8 @@ fn each_server_has_private_socket_for_any_data_dir() {
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("capital letters"));
 }
 
-/// Connects as `wk.demo` with the vectors of backend-integration 3.2, and starts with this number.
+/// Connects with the uid `wk.demo`, using the test vectors of backend-integration 3.2, and sends `/plugin/start` with
+/// `plugin_no`.
 fn connect_manually(socket: &Path, plugin_no: &[u8; 7]) -> UnixStream {
     let mut stream = UnixStream::connect(socket).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -214,6 +219,7 @@ fn connect_manually(socket: &Path, plugin_no: &[u8; 7]) -> UnixStream {
     stream
 }
 
+/// Reads from `stream` until the received bytes end with `expected`.
 fn read_until(stream: &mut UnixStream, expected: &[u8]) {
     let (mut received, mut byte) = (Vec::new(), [0]);
     while !received.ends_with(expected) {
@@ -227,19 +233,20 @@ fn read_until(stream: &mut UnixStream, expected: &[u8]) {
 fn only_configured_socket_accepts_manually_started_plugins() {
     let w = World::start(Options::default(), &[("a", 0)]);
     let mut manual_plugin = connect_manually(&socket_path(&w), b"wk.demo");
-    read_until(&mut manual_plugin, b"did not start it");
+    read_until(&mut manual_plugin, b"did not start the plugin");
     read_until(&mut manual_plugin, b"/stop");
 
-    // The folder for temporary files may have capitals.
+    // Use `/tmp` directly: the default temporary directory may contain uppercase characters, which socket paths must
+    // not.
     let socket = PathBuf::from(format!("/tmp/wukongim-test-{}.sock", std::process::id()));
     let mut w = World::start(Options::default().env("WK_PLUGIN_SOCKETPATH", &socket), &[]);
     wait_until("the socket", || UnixStream::connect(&socket).is_ok());
-    read_until(&mut connect_manually(&socket, b"another"), b"has to be the uid of connect");
+    read_until(&mut connect_manually(&socket, b"another"), b"must equal the uid in the connect frame");
     let mut first = connect_manually(&socket, b"wk.demo");
     w.wait_until_running("wk.demo");
     let _second = connect_manually(&socket, b"wk.demo");
     read_until(&mut first, b"/stop");
-    first.read_to_end(&mut Vec::new()).expect("the first connection is closed");
+    first.read_to_end(&mut Vec::new()).expect("the server closes the first connection");
     w.wait_until_running("wk.demo");
     w.server.sigterm();
 }

@@ -1,5 +1,7 @@
-//! Plugins as real processes: lines 6 to 10 of backend-integration 10. Here is what they can do; `lifecycle.rs` has how they
-//! start, fail and end.
+//! Tests plugins as real processes (items 6 to 10 of backend-integration 10).
+//!
+//! This module covers the plugin API, and `lifecycle` covers startup, failures and shutdown. Most tests use the probe
+//! plugin in `probe.py`, which interprets message payloads as commands and records the calls that it receives.
 
 mod cluster;
 mod lifecycle;
@@ -13,7 +15,7 @@ use wukong_tests::support::plugins::{World, probe_script, require_python, text};
 use wukong_tests::support::{Options, wait_until};
 use wukong_tests::workspace_root;
 
-/// Waits until the probe `a` has seen so many, and gives them sorted.
+/// Waits until probe `a` has recorded at least `count` items under `key`, and returns the items sorted.
 fn wait_for_observed(w: &World, key: &str, count: usize) -> Value {
     wait_until(key, || w.probe_observed("a", key).as_array().is_some_and(|items| items.len() >= count));
     let mut items = w.probe_observed("a", key);
@@ -55,7 +57,7 @@ fn send_hooks_run_by_priority_and_stop_at_first_rejection() {
     let w = World::start(Options::default(), &[("a", -1), ("c", 5), ("b", 5)]);
     let mut ann = w.connect("ann");
     let rejections =
-        [("reason 4", 4), ("reason 25", 25), ("reason 77", 77), ("reason 257", 15), ("error", 15), ("nonsense", 15)];
+        [("reason 4", 4), ("reason 25", 25), ("reason 77", 77), ("reason 257", 15), ("error", 15), ("malformed", 15)];
     for (command, reason) in rejections {
         assert_eq!(ann.send_to_bob(command), reason, "{command}");
     }
@@ -63,9 +65,9 @@ fn send_hooks_run_by_priority_and_stop_at_first_rejection() {
     assert_eq!(["hi", "reason 0", "reason 1"].map(|command| ann.send_to_bob(command)), [1; 3]);
     let conn = &w.api.get("/connz").json()["connections"][0]["id"];
     assert_eq!(w.probe_observed("a", "sender"), json!(["ann", "bob", 1, 1, "ann", conn]));
-    w.send_via_api("unasked", json!({"channel_id": "bob", "channel_type": 1}));
-    assert_eq!(w.history(), ["hi+b+c+a", "reason 0", "reason 1", "unasked"]);
-    assert_eq!(w.probe_observed("c", "asked"), json!(["hi+b", "reason 0", "reason 1"]));
+    w.send_via_api("from the API", json!({"channel_id": "bob", "channel_type": 1}));
+    assert_eq!(w.history(), ["hi+b+c+a", "reason 0", "reason 1", "from the API"]);
+    assert_eq!(w.probe_observed("c", "intercepted"), json!(["hi+b", "reason 0", "reason 1"]));
 }
 
 #[test]
@@ -91,10 +93,10 @@ fn bots_get_user_messages_and_persist_after_gets_stored_messages() {
         ["bot", "g", 2, "own"]
     ]);
     assert_eq!(wait_for_observed(&w, "stored", 4), stored);
-    w.send_via_api("fleeting", json!({"channel_id": "bot", "channel_type": 1, "header": {"no_persist": 1}}));
+    w.send_via_api("transient", json!({"channel_id": "bot", "channel_type": 1, "header": {"no_persist": 1}}));
     assert_eq!(
         wait_for_observed(&w, "received", 2),
-        json!([["ann", "bot", "bot", "fleeting"], ["ann", "bot", "g", "group"]])
+        json!([["ann", "bot", "bot", "transient"], ["ann", "bot", "g", "group"]])
     );
 }
 
@@ -122,7 +124,7 @@ fn plugin_receives_missed_messages_after_restart() {
     w.post_ok("/channel", json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bot"]}));
     w.bind("a", "bot");
     let release = w.block_restart("a");
-    assert_eq!(w.connect("ann").send_to_bob("die"), 15);
+    assert_eq!(w.connect("ann").send_to_bob("crash"), 15);
     w.send_via_api("one", json!({}));
     w.server.restart();
     w.send_via_api("two", json!({}));
@@ -151,7 +153,7 @@ fn plugin_can_call_server_api() {
         ("/no/such", json!({}), "status 2"),
         ("/message/send", json!({"4": "bob", "5": 1}), "payload"),
         ("/message/send", json!({"3": "ann", "4": "banned", "5": 2, "6": "x"}), "Ban"),
-        ("/plugin/httpForward", json!({"1": "b", "2": 7}), "no node 7"),
+        ("/plugin/httpForward", json!({"1": "b", "2": 7}), "node 7 does not exist"),
         ("/stream/close", json!({"1": "none"}), "no stream"),
     ] {
         let response = w.call(path, fields, "1");
@@ -162,7 +164,7 @@ fn plugin_can_call_server_api() {
     let stream = call("/stream/open", json!({"3": "bot", "4": "cid", "5": 1}), "1");
     call("/stream/write", json!({"2": stream[0], "7": "half"}), "1");
     assert_eq!(cid.next_event("stream.delta")["delta"], "half");
-    assert_eq!(cid.send_to_bob("die"), 15);
+    assert_eq!(cid.send_to_bob("crash"), 15);
     assert_eq!(cid.next_event("stream.error")["snapshot"]["text"], "half");
 }
 
@@ -173,7 +175,7 @@ fn plugin_receives_http_requests_without_server_secrets() {
     w.install("a", probe_script("a", 0));
     let request =
         |method, path| w.api.request(method, path, &[("token", "secret"), ("x-two", "1"), ("x-two", "2")], "body");
-    wait_until("the plugin", || request("GET", "/plugins/a/").status == 201);
+    wait_until("the plugin to start", || request("GET", "/plugins/a/").status == 201);
     assert_eq!(w.api.get("/plugins/a/").status, 401);
     let response = request("PUT", "/plugins/a/x%20y/z?q=1&q=2");
     let echoed = response.json();
@@ -185,7 +187,7 @@ fn plugin_receives_http_requests_without_server_secrets() {
     assert_eq!(json!(["X-Two", "Host", "Token"].map(|name| &echoed["headers"][name])), json!(["1", null, null]));
     let names = request("GET", "/plugins/a/seen").json()["environment"].to_string();
     assert!(names.contains("FOR_PLUGINS") && !names.contains("\"WK_"), "{names}");
-    let (unknown, timed_out) = (request("GET", "/plugins/b/"), request("GET", "/plugins/a/silence"));
+    let (unknown, timed_out) = (request("GET", "/plugins/b/"), request("GET", "/plugins/a/hang"));
     assert_eq!((unknown.status, unknown.json()), (400, json!({"msg": "plugin not found", "status": 404})));
     assert_eq!((timed_out.status, timed_out.body.as_str()), (500, "context deadline exceeded"));
 }
@@ -204,12 +206,12 @@ fn config_and_bindings_are_validated_and_persisted() {
     let config = json!({"key": "hush-hush", "count": 2});
     assert_eq!(w.probe_observed("a", "config"), config);
     w.server.restart();
-    wait_until("the configuration", || w.probe_observed("a", "config") == config);
+    wait_until("the config to be restored", || w.probe_observed("a", "config") == config);
     assert_eq!(w.plugin_info("a")["config"], json!({"key": "******", "count": 2}));
     assert!(!w.server.log().contains("hush-hush"));
 
     w.post_ok("/plugin/uninstall", json!({"plugin_no": "a"}));
-    wait_until("its end", || w.processes("a") == (2, 0));
+    wait_until("the plugin to exit", || w.processes("a") == (2, 0));
     assert!(
         w.plugin_info("a").is_null() && !w.file("a").exists() && w.server.dir().join("plugins/plugindata/a").is_dir()
     );

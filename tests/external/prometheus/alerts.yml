@@ -1,4 +1,4 @@
-# For `promtool test rules`: each alert fires for the node that is ill, and none for the one that is well.
+# Input for `promtool test rules`: each alert must fire for the unhealthy node and must not fire for the healthy node.
 rule_files: [../../../packaging/alerts.yml]
 tests:
   - interval: 1m

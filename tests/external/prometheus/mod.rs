@@ -1,4 +1,4 @@
-//! The page of a real node through `promtool` against the board and the alert rules.
+//! Uses `promtool` to check the metrics of a real node, the Grafana dashboard and the alert rules.
 
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -12,6 +12,7 @@ fn read_workspace_file(path: &str) -> String {
     fs::read_to_string(workspace_root().join(path)).unwrap()
 }
 
+/// Returns a command that runs `promtool`. `scripts/promtool.sh` provides the binary and prints its path.
 fn promtool() -> Command {
     let output = Command::new(workspace_root().join("scripts/promtool.sh")).stderr(Stdio::inherit()).output().unwrap();
     assert!(output.status.success(), "scripts/promtool.sh failed");
@@ -27,11 +28,11 @@ fn assert_rule_tests_pass(tests: &Path) {
 #[ignore = "needs promtool"]
 fn metrics_pass_promtool_check() {
     let dir = TempDir::new();
-    let path = dir.path().join("page");
+    let path = dir.path().join("metrics");
     fs::write(&path, &*SAMPLE_METRICS).unwrap();
     let out = promtool().args(["check", "metrics"]).stdin(File::open(path).unwrap()).output().unwrap();
     let output = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
-    // The one remark is about the unit of a name that the reference chose.
+    // The only expected warning is about the unit in a metric name that is kept for compatibility with upstream.
     assert!(output.trim().lines().count() == 1 && output.starts_with("app_message_latency_milliseconds"), "{output}");
 }
 
@@ -42,7 +43,8 @@ fn every_dashboard_query_returns_value() {
     let targets = dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
     let test = |target: &Value| {
         let query = target["expr"].as_str().unwrap().replace("$__rate_interval", "5m").replace("$instance", ".*");
-        json!({"expr": format!("group(({query}) >= 0)"), "eval_time": "1m", "exp_samples": [{"labels": "{}", "value": 1}]})
+        let expr = format!("group(({query}) >= 0)");
+        json!({"expr": expr, "eval_time": "1m", "exp_samples": [{"labels": "{}", "value": 1}]})
     };
     let tests: Vec<Value> = targets.map(test).collect();
     assert!(tests.len() > 20);
@@ -50,7 +52,7 @@ fn every_dashboard_query_returns_value() {
         .map(|(series, value)| json!({"series": series, "values": format!("0 {value}")}))
         .collect();
     let dir = TempDir::new();
-    let path = dir.path().join("board.yml");
+    let path = dir.path().join("dashboard.yml");
     fs::write(
         &path,
         json!({"tests": [{"interval": "1m", "input_series": input, "promql_expr_test": tests}]}).to_string(),
@@ -67,7 +69,7 @@ fn every_alert_fires() {
     assert_rule_tests_pass(&workspace_root().join("tests/external/prometheus/alerts.yml"));
     for word in rules.split(|c: char| !c.is_alphanumeric() && c != '_') {
         if word.starts_with("WuKongIM") {
-            assert!(tests.contains(&format!("\"{word}\"")), "no test makes {word} fire");
+            assert!(tests.contains(&format!("\"{word}\"")), "the alert {word} has no test");
         }
     }
 }

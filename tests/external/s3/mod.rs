@@ -1,4 +1,5 @@
-//! Backup to S3, against moto (docs/operations/backup.md). `scripts/moto.sh` installs it on first use.
+//! Tests backup and restore with an S3 repository (docs/operations/backup.md). The S3 server is moto, which
+//! `scripts/moto.sh` installs on first use.
 
 use serde_json::json;
 use std::net::TcpStream;
@@ -15,7 +16,7 @@ fn backup_and_restore_work_with_s3_bucket() {
     moto.args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port.number().to_string()]);
     let _moto = ChildGuard(moto.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     let (addr, (mut repository, mut expected, server)) = (format!("127.0.0.1:{}", port.number()), setup());
-    wait_for("moto", BACKUP_TIMEOUT, || TcpStream::connect(&addr).ok());
+    wait_for("moto to start", BACKUP_TIMEOUT, || TcpStream::connect(&addr).ok());
     repository.location = "s3://bucket/our chat+é/".to_owned();
     repository.assert_fails("backup list", None, "AWS_ACCESS_KEY_ID");
     repository.env.extend(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "test".to_owned())));
@@ -24,14 +25,14 @@ fn backup_and_restore_work_with_s3_bucket() {
     let s3 = Api::new(&addr);
     assert_eq!(s3.request("PUT", "/bucket", &[], "").status, 200);
 
-    // Messages in nearly all slots make more objects than one page of a list has.
+    // Write messages to almost all slots, so that the objects do not fit in one page of an S3 listing.
     for n in 0..128 {
         let message = json!({"from_uid": "carl", "channel_id": format!("u{n}"), "channel_type": 1, "payload": "aGk="});
         post(&server.api(), "/message/send", &message);
     }
     repository.back_up(&server);
     expected.write_round(&server.api());
-    assert_contains(&repository.run_ok(&(backup_command(&server) + " --keep 1"), None), "removed 1 of");
+    assert_contains(&repository.run_ok(&(backup_command(&server) + " --keep 1"), None), "Pruned 1 backup(s)");
     let listed = repository.run_ok("backup list", None);
     assert!(listed.lines().count() == 2 && listed.contains("\n2-"), "{listed}");
     assert!(s3.get("/bucket").body.matches("/objects/").count() > 200);

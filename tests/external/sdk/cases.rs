@@ -1,4 +1,4 @@
-//! What people do with every published SDK: the same cases for each of them.
+//! Test cases that run with every published SDK. The macro `shared_cases!` declares a test for each case and SDK.
 
 use super::client::Client;
 use super::helpers::{
@@ -10,7 +10,8 @@ use super::user::SdkUser;
 use serde_json::json;
 use wukong_tests::support::{Server, consistency, wait_for};
 
-/// Sends something. Users of [`Client::Go`] then wait until it was answered and heard; the others talk on.
+/// Calls `send`. For [`Client::Go`], which handles only one inbound frame at a time, also waits until the message is
+/// acknowledged and all `recipients` have received it.
 fn send_step(client: Client, from: &SdkUser, recipients: &[&SdkUser], send: impl FnOnce()) {
     let received_counts: Vec<usize> = recipients.iter().map(|p| p.state().received.len()).collect();
     send();
@@ -20,14 +21,14 @@ fn send_step(client: Client, from: &SdkUser, recipients: &[&SdkUser], send: impl
     }
 }
 
-/// A new leader pushes out of turn, which [`Client::Go`] cannot read. So nobody dies while its users talk.
+/// Suspends node kills for [`Client::Go`]. A new leader may push several messages at once, which that SDK cannot read.
 fn suspend_kills_for_go_sdk(server: &Server, client: Client) {
     if client == Client::Go {
         server.victim.suspend_kills();
     }
 }
 
-/// Users of one SDK with tokens, connected.
+/// Sets a token for each uid, starts an SDK process for each, and waits until all are connected.
 fn connect_users<const N: usize>(server: &Server, client: Client, uids: [&str; N]) -> [SdkUser; N] {
     let users = uids.map(|uid| {
         server.api().set_token(uid, "t", client.device_flag());
@@ -55,7 +56,7 @@ pub fn two_users_exchange_messages(client: Client) {
         from.wait_for_all_acks();
         wait_for_received(to, 20);
         let (sent, received) = (from.state().sender_log.sent.clone(), to.state().received.clone());
-        assert_eq!(received.len(), 20, "each of them once");
+        assert_eq!(received.len(), 20, "each message is received exactly once");
         for (n, (s, r)) in sent.iter().zip(&received).enumerate() {
             assert_eq!((r.from.as_str(), r.client_msg_no.as_str()), (from.uid(), s.client_msg_no.as_str()));
             assert_eq!(Some((r.id, r.seq)), s.ack, "message {n}");
@@ -64,7 +65,7 @@ pub fn two_users_exchange_messages(client: Client) {
     }
     let stored = server.api().person_messages("ann", "bob", 1);
     let (a, b) = (ann.state().sender_log.clone(), bob.state().sender_log.clone());
-    consistency::compare(&stored, &[&a, &b]).assert_clean("a chat");
+    consistency::compare(&stored, &[&a, &b]).assert_clean("person channel");
     assert_no_errors(&[&ann, &bob]);
 }
 
@@ -86,7 +87,7 @@ pub fn group_members_receive_messages_in_order(client: Client) {
     assert_eq!(received_texts(&ann), texts_from("bob"));
     assert_eq!(received_texts(&bob), texts_from("ann"));
     let seqs: Vec<u64> = cid.state().received.iter().map(|r| r.seq).collect();
-    assert_eq!(seqs, (1..=20).collect::<Vec<_>>(), "all of both, in the order of the group");
+    assert_eq!(seqs, (1..=20).collect::<Vec<_>>(), "cid receives all messages in seq order");
     assert_no_errors(&[&ann, &bob, &cid]);
 }
 
@@ -96,15 +97,15 @@ pub fn non_member_and_wrong_token_are_rejected(client: Client) {
     let [ann, eve] = connect_users(&server, client, ["ann", "eve"]);
     eve.send_to("g", 2, "let me in");
     eve.wait_for_all_acks();
-    assert_eq!(eve.state().denied_reasons, [3], "not a member");
+    assert_eq!(eve.state().denied_reasons, [3], "eve is not a member");
     post_ok(&server, "/channel/subscriber_add", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["eve"]}));
     eve.send_to("g", 2, "thank you");
     eve.wait_for_all_acks();
     wait_for_received(&ann, 1);
     assert_eq!(received_texts(&ann), ["thank you"]);
-    // The wrong token is refused for good, and says why.
+    // A login with a wrong token is rejected (status 3) with the reason code 2.
     let wrong_token = SdkUser::start_with(client, "eve", "wrong", &server, None);
-    let refused = wait_for("a refusal", SDK_TIMEOUT, || wrong_token.state().statuses.first().copied());
+    let refused = wait_for("the login to be rejected", SDK_TIMEOUT, || wrong_token.state().statuses.first().copied());
     assert_eq!((refused.0, refused.1), (3, 2));
     assert_no_errors(&[&ann, &eve, &wrong_token]);
 }
@@ -117,7 +118,7 @@ pub fn kicked_client_does_not_reconnect(client: Client) {
         token_auth_options()
     });
     let [ann, bob] = connect_users(&server, client, ["ann", "bob"]);
-    // A new token of a device that only one may use.
+    // Setting a new token at the master level kicks the connected device.
     let token = json!({"uid": "ann", "token": "new", "device_flag": client.device_flag(), "device_level": 1});
     post_ok(&server, "/user/token", &token);
     let (status, reason) = if client == Client::Go { (3, 2) } else { (4, 12) };
@@ -128,7 +129,7 @@ pub fn kicked_client_does_not_reconnect(client: Client) {
     new_session.wait_until_connected();
     bob.send("ann", "there again?");
     wait_for_received(&new_session, 1);
-    assert!(bob.state().statuses.iter().all(|s| s.0 == 1), "nobody else is meant");
+    assert!(bob.state().statuses.iter().all(|s| s.0 == 1), "other users stay connected");
     assert_no_errors(&[&ann, &bob, &new_session]);
 }
 
@@ -150,15 +151,15 @@ pub fn server_crash_loses_no_messages(client: Client) {
     let (a, b) = (ann.state().sender_log.clone(), bob.state().sender_log.clone());
     let report = consistency::compare(&stored, &[&a, &b]);
     report.assert_clean("after a crash");
-    assert_eq!((report.acked, report.stored), (121, 121), "what was not answered was sent again, and is there once");
+    assert_eq!((report.acked, report.stored), (121, 121), "unacknowledged messages are resent and stored once");
     assert_no_errors(&[&ann, &bob]);
 }
 
-/// The crash case for [`Client::Go`], which works only with one inbound frame at a time (docs/guide/integrating.md).
+/// Runs the crash case for [`Client::Go`], which handles only one inbound frame at a time (docs/guide/integrating.md).
 ///
-/// After a crash the server redelivers recent messages to all recipients at once, also to a sender who is one of them
-/// (semantics 4.10.5). So the users send to an info channel of which they are not members, and receive only SENDACKs.
-/// This test does not show that the SDK copes with redelivery: it does not.
+/// After a crash, the server redelivers recent messages to all recipients at once, including a sender who is also a
+/// recipient (semantics 4.10.5). The users therefore send to an info channel of which they are not members, so that
+/// they receive only SENDACKs. The SDK cannot handle redelivery, and this test does not cover it.
 fn run_crash_case_with_send_only_users(client: Client) {
     const INFO: u8 = 6;
     let mut server = Server::service_to_kill(token_auth_options());
@@ -182,17 +183,18 @@ pub fn resent_message_is_stored_once(client: Client) {
     server.api().set_token("ann", "t", client.device_flag());
     let ann = SdkUser::start_with(client, "ann", "t", &server, Some(&proxy.url(scheme)));
     ann.wait_until_connected();
-    // The message arrives; its answer does not.
+    // The message reaches the server, but the proxy drops the SENDACK.
     proxy.set_drop_responses(true);
     ann.send("bob", "hello");
-    let stored = wait_for("the message to arrive", SDK_TIMEOUT, || server.api().person_messages("ann", "bob", 1).pop());
+    let stored =
+        wait_for("the message to be stored", SDK_TIMEOUT, || server.api().person_messages("ann", "bob", 1).pop());
     sleep(0.2);
     assert_eq!(ann.state().sender_log.pending(), 1);
     proxy.close_all();
     proxy.set_drop_responses(false);
     ann.wait_for_connects(2);
     ann.wait_for_all_acks();
-    assert_eq!(ann.state().sender_log.sent[0].ack, Some((stored.id, stored.seq)), "the answer that was lost");
+    assert_eq!(ann.state().sender_log.sent[0].ack, Some((stored.id, stored.seq)), "the ack is for the first copy");
     assert_eq!(server.api().person_messages("ann", "bob", 1), [stored]);
     assert_no_errors(&[&ann]);
 }

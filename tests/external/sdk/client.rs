@@ -1,41 +1,45 @@
-//! The published SDKs, in the versions that are pinned here beside their drivers. Each driver is one user of its SDK: a process that
-//! reads orders and tells events, all in the same words, so that a case is written once for all of them.
+//! Locates and launches the drivers of the published SDKs. The SDK versions are pinned in this directory.
+//!
+//! A driver is a process that acts as one user of an SDK. It reads requests from stdin and writes events to stdout,
+//! both as lines of JSON. All drivers use the same protocol, so that each test case works with every SDK.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+/// A published SDK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// What `npm install wukongimjssdk` gives: 1.3.5.
+    /// wukongimjssdk 1.3.5, the version that `npm install wukongimjssdk` installs.
     JavaScript,
-    /// wukongimjssdk 1.0.4, which speaks version 2 of the protocol and is still in old apps.
+    /// wukongimjssdk 1.0.4, which uses protocol version 2 and is still found in old apps.
     OldJavaScript,
-    /// easyjssdk 2.0.5: JSON-RPC.
+    /// easyjssdk 2.0.5, which uses JSON-RPC.
     EasyJavaScript,
-    /// wukong-easy-sdk 0.1.0: JSON-RPC.
+    /// wukong-easy-sdk 0.1.0, which uses JSON-RPC.
     EasyPython,
-    /// WuKongIMGoSDK 1.0.0: version 2 of the protocol, over TCP. What it cannot do:
-    /// - Take more than one frame of a read: the others wait until more arrives (docs/guide/integrating.md). So its users
-    ///   take turns.
-    /// - Tell a kick from a loss: it ignores DISCONNECT.
-    /// - Stay connected in silence: after 30 s without a frame it hangs up, instead of its first ping.
+    /// WuKongIMGoSDK 1.0.0, which uses protocol version 2 over TCP. It has these limitations:
+    /// - It decodes only one frame per read, and leaves the other frames until more data arrives
+    ///   (docs/guide/integrating.md). Tests therefore send one message at a time.
+    /// - It ignores DISCONNECT, so it cannot distinguish a kick from a lost connection.
+    /// - After 30 s without a frame, it closes the connection instead of sending its first ping.
     Go,
 }
 
 impl Client {
+    /// The SDKs that connect over WebSocket.
     pub const OVER_WEBSOCKET: [Client; 4] =
         [Client::JavaScript, Client::OldJavaScript, Client::EasyJavaScript, Client::EasyPython];
 
-    /// The device that it says it is: an app or the web.
+    /// Returns the device flag with which the SDK logs in: 0 (app) or 1 (web).
     pub fn device_flag(self) -> u8 {
         u8::from(self != Client::Go)
     }
 
-    /// A process that waits for orders. Panics with the remedy if the SDK is not installed.
+    /// Returns the command that starts the driver. Panics with installation instructions if the SDK is not installed.
     pub fn command(self) -> Command {
-        /// For each SDK, the program and its script if it has one.
+        /// The program and the optional script argument of each driver, indexed by `Client`.
         static DRIVERS: [OnceLock<(PathBuf, Option<PathBuf>)>; 5] = [const { OnceLock::new() }; 5];
         let node = |driver, name, alias| (PathBuf::from("node"), Some(bundle(driver, name, alias)));
         let (program, script) = DRIVERS[self as usize].get_or_init(|| match self {
@@ -53,24 +57,26 @@ impl Client {
     }
 }
 
-/// The folder of the drivers.
+/// Returns the directory that contains the driver sources.
 fn drivers_dir() -> PathBuf {
     wukong_tests::workspace_root().join("tests/external/sdk")
 }
 
-/// The path at which `scripts/clients.sh` installed a part. Panics with the remedy if it is missing or out of date.
+/// Returns the path at which `scripts/clients.sh` installed `component`. Panics with installation instructions if the
+/// component is missing or out of date.
 fn installed_path(component: &str) -> PathBuf {
     let script = wukong_tests::workspace_root().join("scripts/clients.sh");
     PathBuf::from(run(Command::new(script).args(["--locate", component])).trim_end())
 }
 
-/// A driver and its SDK in one file that Node can run.
+/// Bundles `driver` and its SDK into a single Node.js script called `name`, and returns the path of the script. `alias`
+/// is an optional esbuild argument that selects another SDK version.
 fn bundle(driver: &str, name: &str, alias: Option<&str>) -> PathBuf {
     let esbuild = installed_path("js").join("esbuild/bin/esbuild");
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // Two runs of the tests at the same time do not write into each other's files.
-    let lock = File::create(out.with_extension("lock")).expect("a lock file");
-    lock.lock().expect("a lock");
+    // The lock keeps concurrent test runs from writing the same bundle at the same time.
+    let lock = File::create(out.with_extension("lock")).expect("failed to create the lock file");
+    lock.lock().expect("failed to lock the bundle");
     run(Command::new("node")
         .current_dir(drivers_dir())
         .arg(esbuild)
@@ -82,7 +88,7 @@ fn bundle(driver: &str, name: &str, alias: Option<&str>) -> PathBuf {
     out
 }
 
-/// What it printed.
+/// Runs `command`, asserts that it succeeds and returns its stdout.
 fn run(command: &mut Command) -> String {
     let out = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     assert!(out.status.success(), "{command:?} failed:\n{}", String::from_utf8_lossy(&out.stderr));

@@ -1,22 +1,22 @@
-// One user of the full JavaScript SDK, version 1.3 or 1.0. client.rs bundles it with either.
+// Test driver that acts as one user of wukongimjssdk. client.rs bundles it with version 1.3 or 1.0 of the SDK.
 //
-// The SDK is used as an application uses it: its public members and the provider callbacks, nothing patched.
+// Like an application, the driver uses only the public members and provider callbacks of the SDK, and patches nothing.
 
 import { Channel, Conversation, Message, MessageHeader, MessageText, Setting, SyncOptions, WKSDK } from "wukongimjssdk";
-import { obey, route, tell } from "./orders.mjs";
+import { emit, route, serve } from "./protocol.mjs";
 
 const sdk = WKSDK.shared();
 
 let api = "";
 
 async function post(path, body) {
-  const answer = await fetch(api + path, { method: "POST", body: JSON.stringify(body) });
-  const text = await answer.text();
-  if (answer.status !== 200) throw new Error(`${path}: ${answer.status} ${text}`);
+  const response = await fetch(api + path, { method: "POST", body: JSON.stringify(body) });
+  const text = await response.text();
+  if (response.status !== 200) throw new Error(`${path}: ${response.status} ${text}`);
   return JSON.parse(text);
 }
 
-// What section 15.8 of the wire protocol says about filling the SDK's objects.
+/** Converts a message from the HTTP API to the SDK's `Message` (wire-protocol 15.8). */
 function toMessage(m) {
   const message = new Message();
   message.messageID = m.message_idstr;
@@ -33,20 +33,20 @@ function toMessage(m) {
   return message;
 }
 
-function setUp(order) {
-  api = order.api;
-  sdk.config.uid = order.uid;
-  sdk.config.token = order.token;
-  sdk.config.provider.connectAddrCallback = (give) => {
-    if (order.addr) return give(order.addr);
-    // While the server is down the last address is good enough, as for an application that keeps it.
-    route(api, order.uid)
+function configureSdk(request) {
+  api = request.api;
+  sdk.config.uid = request.uid;
+  sdk.config.token = request.token;
+  sdk.config.provider.connectAddrCallback = (callback) => {
+    if (request.addr) return callback(request.addr);
+    // If the server is down, reuse the last address, like an application that caches it.
+    route(api, request.uid)
       .then((addr) => (sdk.config.addr = addr))
       .catch(() => {})
-      .finally(() => give(sdk.config.addr));
+      .finally(() => callback(sdk.config.addr));
   };
   sdk.config.provider.syncConversationsCallback = async () => {
-    const rows = await post("/conversation/sync", { uid: order.uid, msg_count: 1 });
+    const rows = await post("/conversation/sync", { uid: request.uid, msg_count: 1 });
     return rows.map((row) => {
       const conversation = new Conversation();
       conversation.channel = new Channel(row.channel_id, row.channel_type);
@@ -58,7 +58,7 @@ function setUp(order) {
   };
   sdk.config.provider.syncMessagesCallback = async (channel, opts) => {
     const page = await post("/channel/messagesync", {
-      login_uid: order.uid,
+      login_uid: request.uid,
       channel_id: channel.channelID,
       channel_type: channel.channelType,
       start_message_seq: opts.startMessageSeq,
@@ -68,24 +68,31 @@ function setUp(order) {
     });
     return page.messages.map(toMessage);
   };
-  // What is sent again after a reconnect goes out in the text order of its number (1, 10, 11, 2): numbers of one length
-  // make that the order of sending.
+  // After a reconnect, the SDK resends messages in the lexicographic order of their client seqs (1, 10, 11, 2). Start
+  // at a high value so that all seqs have the same number of digits, which preserves the send order.
   sdk.chatManager.clientSeq = 100000;
-  sdk.connectManager.addConnectStatusListener((status, reason) => tell({ event: "status", status, reason }));
+  sdk.connectManager.addConnectStatusListener((status, reason) => emit({ event: "status", status, reason }));
   sdk.chatManager.addMessageListener((message) => {
-    if (message.fromUID === order.uid) return;
-    tell({ event: "recv", ...plain(message), dup: message.header.dup, channel: message.channel.channelID });
+    if (message.fromUID === request.uid) return;
+    emit({ event: "recv", ...summarize(message), dup: message.header.dup, channel: message.channel.channelID });
   });
   sdk.chatManager.addCMDListener((message) => {
     const { cmd, param } = message.content;
-    tell({ event: "command", cmd, param, channel: message.channel.channelID, type: message.channel.channelType });
+    emit({ event: "command", cmd, param, channel: message.channel.channelID, type: message.channel.channelType });
   });
   sdk.chatManager.addMessageStatusListener((ack) =>
-    tell({ event: "ack", clientSeq: ack.clientSeq, id: String(ack.messageID), seq: ack.messageSeq, reason: ack.reasonCode }),
+    emit({
+      event: "ack",
+      clientSeq: ack.clientSeq,
+      id: String(ack.messageID),
+      seq: ack.messageSeq,
+      reason: ack.reasonCode,
+    }),
   );
 }
 
-function plain(message) {
+/** Returns the fields of an SDK message that the tests check. */
+function summarize(message) {
   return {
     from: message.fromUID,
     id: String(message.messageID),
@@ -95,18 +102,18 @@ function plain(message) {
   };
 }
 
-obey({
-  start(order) {
-    setUp(order);
+serve({
+  start(request) {
+    configureSdk(request);
     sdk.connect();
   },
   async send({ to, type, text }) {
-    // Rejects while the socket is opening; the message stays queued and goes out later.
+    // The promise rejects while the socket is opening, but the message stays queued and is sent later.
     const sending = sdk.chatManager.send(new MessageText(text), new Channel(to, type ?? 1));
     const clientSeq = sdk.chatManager.clientSeq;
     const { clientMsgNo } = sdk.chatManager.sendingQueues.get(clientSeq);
     const payload = Buffer.from(new MessageText(text).encode()).toString("utf8");
-    tell({ event: "sent", clientSeq, clientMsgNo, payload });
+    emit({ event: "sent", clientSeq, clientMsgNo, payload });
     await sending.catch(() => {});
   },
   async conversations() {
@@ -115,15 +122,15 @@ obey({
       channel: c.channel.channelID,
       type: c.channel.channelType,
       unread: c.unread,
-      last: plain(c.lastMessage),
+      last: summarize(c.lastMessage),
     }));
-    tell({ event: "conversations", rows });
+    emit({ event: "conversations", rows });
   },
   async messages({ peer, type, start, end, limit, mode }) {
     const opts = new SyncOptions();
     Object.assign(opts, { startMessageSeq: start, endMessageSeq: end, limit, pullMode: mode });
     const list = await sdk.chatManager.syncMessages(new Channel(peer, type ?? 1), opts);
-    tell({ event: "messages", rows: list.map(plain) });
+    emit({ event: "messages", rows: list.map(summarize) });
   },
   disconnect() {
     sdk.disconnect();

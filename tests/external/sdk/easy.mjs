@@ -1,42 +1,42 @@
-// One user of the easy SDK for JavaScript.
+// Test driver that acts as one user of easyjssdk.
 //
-// That SDK keeps nothing for later: what becomes of a message when the connection breaks is up to the application. This one
-// does what its manual says: it keeps the message and its clientMsgNo until there is an answer, and sends it again.
+// The SDK does not buffer messages, so the application must handle a lost connection. As the SDK's manual recommends,
+// this driver keeps each message and its clientMsgNo until it is acknowledged, and resends it after a reconnect.
 
 import { WKIM, WKIMEvent } from "easyjssdk";
-import { obey, route, tell } from "./orders.mjs";
+import { emit, route, serve } from "./protocol.mjs";
 
 let im;
 let lastSeq = 0;
-const unanswered = new Map();
+const unacked = new Map();
 
-async function attempt(clientSeq) {
-  const { to, type, payload, clientMsgNo } = unanswered.get(clientSeq);
+async function trySend(clientSeq) {
+  const { to, type, payload, clientMsgNo } = unacked.get(clientSeq);
   try {
-    const answer = await im.send(to, type, payload, { clientMsgNo });
-    unanswered.delete(clientSeq);
-    tell({ event: "ack", clientSeq, id: answer.messageId, seq: answer.messageSeq, reason: answer.reasonCode });
+    const ack = await im.send(to, type, payload, { clientMsgNo });
+    unacked.delete(clientSeq);
+    emit({ event: "ack", clientSeq, id: ack.messageId, seq: ack.messageSeq, reason: ack.reasonCode });
   } catch (error) {
-    // A refusal has a reason code of the server; everything else is a connection that broke.
+    // A positive code is a rejection by the server. Any other error means that the connection was lost.
     if (!(error.code > 0)) return;
-    unanswered.delete(clientSeq);
-    tell({ event: "ack", clientSeq, id: "0", seq: 0, reason: error.code });
+    unacked.delete(clientSeq);
+    emit({ event: "ack", clientSeq, id: "0", seq: 0, reason: error.code });
   }
 }
 
-obey({
+serve({
   async start({ uid, token, api, addr }) {
     im = WKIM.init(addr ?? (await route(api, uid)), { uid, token });
     im.on(WKIMEvent.Connect, ({ reasonCode }) => {
-      tell({ event: "status", status: 1, reason: reasonCode });
-      for (const clientSeq of unanswered.keys()) attempt(clientSeq);
+      emit({ event: "status", status: 1, reason: reasonCode });
+      for (const clientSeq of unacked.keys()) trySend(clientSeq);
     });
-    // With a reason code the server ends the session for good; with a close code it is only the connection.
+    // A reason code means that the server ended the session (status 4). Otherwise only the connection closed (0).
     im.on(WKIMEvent.Disconnect, ({ reasonCode }) =>
-      tell({ event: "status", status: reasonCode ? 4 : 0, reason: reasonCode ?? 0 }),
+      emit({ event: "status", status: reasonCode ? 4 : 0, reason: reasonCode ?? 0 }),
     );
     im.on(WKIMEvent.Message, (m) =>
-      tell({
+      emit({
         event: "recv",
         from: m.fromUid,
         id: m.messageId,
@@ -46,14 +46,14 @@ obey({
         dup: m.header?.dup,
       }),
     );
-    await im.connect().catch((error) => tell({ event: "status", status: 3, reason: error.code }));
+    await im.connect().catch((error) => emit({ event: "status", status: 3, reason: error.code }));
   },
   send({ to, type, text }) {
     const clientSeq = ++lastSeq;
     const payload = { type: 1, content: text };
     const clientMsgNo = crypto.randomUUID();
-    unanswered.set(clientSeq, { to, type, payload, clientMsgNo });
-    tell({ event: "sent", clientSeq, clientMsgNo, payload: JSON.stringify(payload) });
-    attempt(clientSeq);
+    unacked.set(clientSeq, { to, type, payload, clientMsgNo });
+    emit({ event: "sent", clientSeq, clientMsgNo, payload: JSON.stringify(payload) });
+    trySend(clientSeq);
   },
 });

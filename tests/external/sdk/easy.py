@@ -1,7 +1,9 @@
-"""One user of the easy SDK for Python: orders are lines of JSON on stdin, events lines of JSON on stdout.
+"""Test driver that acts as one user of wukong-easy-sdk.
 
-That SDK keeps nothing for later: what becomes of a message when the connection breaks is up to the application. This one does
-what its manual says: it keeps the message and its client_msg_no until there is an answer, and sends it again.
+The driver reads requests from stdin and writes events to stdout, one JSON object per line (see user.rs).
+
+The SDK does not buffer messages, so the application must handle a lost connection. As the SDK's manual recommends,
+this driver keeps each message and its client_msg_no until it is acknowledged, and resends it after a reconnect.
 """
 
 import asyncio
@@ -13,11 +15,11 @@ import uuid
 from wukong_easy_sdk import WKIM, AuthOptions, WKIMDeviceFlag, WKIMError, WKIMEvent
 
 
-def tell(event, **members):
-    print(json.dumps({"event": event, **members}), flush=True)
+def emit(event, **fields):
+    print(json.dumps({"event": event, **fields}), flush=True)
 
 
-def compact(value):
+def compact_json(value):
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -26,24 +28,24 @@ class User:
         self.im = None
         self.connected = False
         self.last_seq = 0
-        self.unanswered = {}
+        self.unacked = {}
         self.tasks = set()
 
-    def run(self, work):
-        """In the background; what goes wrong there is told."""
-        task = asyncio.create_task(work)
+    def spawn(self, coroutine):
+        """Runs a coroutine in the background, and reports its exception as an error event."""
+        task = asyncio.create_task(coroutine)
         self.tasks.add(task)
-        task.add_done_callback(self.done)
+        task.add_done_callback(self.on_task_done)
 
-    def done(self, task):
+    def on_task_done(self, task):
         self.tasks.discard(task)
         if not task.cancelled() and task.exception():
-            tell("fault", text=repr(task.exception()))
+            emit("error", text=repr(task.exception()))
 
     async def start(self, uid, token, api, addr=None):
         if addr is None:
-            with urllib.request.urlopen(f"{api}/route?uid={uid}") as answer:
-                addr = json.load(answer)["ws_addr"]
+            with urllib.request.urlopen(f"{api}/route?uid={uid}") as response:
+                addr = json.load(response)["ws_addr"]
         self.im = WKIM.init(addr, AuthOptions(uid, token, device_flag=WKIMDeviceFlag.WEB))
         self.im.on(WKIMEvent.CONNECT, self.on_connect)
         self.im.on(WKIMEvent.DISCONNECT, self.on_disconnect)
@@ -51,22 +53,22 @@ class User:
         try:
             await self.im.connect()
         except WKIMError as error:
-            tell("status", status=3, reason=error.code)
+            emit("status", status=3, reason=error.code)
 
     def on_connect(self, result):
         self.connected = True
-        tell("status", status=1, reason=result["reasonCode"])
-        for client_seq in self.unanswered:
-            self.run(self.attempt(client_seq))
+        emit("status", status=1, reason=result["reasonCode"])
+        for client_seq in self.unacked:
+            self.spawn(self.try_send(client_seq))
 
-    def on_disconnect(self, why):
+    def on_disconnect(self, info):
         self.connected = False
-        # Codes of the server are positive and end the session for good; those of the SDK are negative.
-        code = why["reasonCode"]
-        tell("status", status=4 if code > 0 else 0, reason=max(code, 0))
+        # A positive code means that the server ended the session. The SDK's own codes are negative.
+        code = info["reasonCode"]
+        emit("status", status=4 if code > 0 else 0, reason=max(code, 0))
 
     def on_message(self, message):
-        tell(
+        emit(
             "recv",
             **{"from": message["fromUid"]},
             id=message["messageId"],
@@ -78,24 +80,24 @@ class User:
 
     async def send(self, to, type, text):
         self.last_seq += 1
-        number, payload = str(uuid.uuid4()), {"type": 1, "content": text}
-        self.unanswered[self.last_seq] = (to, type, payload, number)
-        tell("sent", clientSeq=self.last_seq, clientMsgNo=number, payload=compact(payload))
-        # Otherwise it goes out with the others after the next connect.
+        msg_no, payload = str(uuid.uuid4()), {"type": 1, "content": text}
+        self.unacked[self.last_seq] = (to, type, payload, msg_no)
+        emit("sent", clientSeq=self.last_seq, clientMsgNo=msg_no, payload=compact_json(payload))
+        # If disconnected, on_connect sends the message later.
         if self.connected:
-            self.run(self.attempt(self.last_seq))
+            self.spawn(self.try_send(self.last_seq))
 
-    async def attempt(self, client_seq):
-        to, channel_type, payload, number = self.unanswered[client_seq]
+    async def try_send(self, client_seq):
+        to, channel_type, payload, msg_no = self.unacked[client_seq]
         try:
-            answer = await self.im.send(to, channel_type, payload, client_msg_no=number)
-            ack = {"id": answer["messageId"], "seq": answer["messageSeq"], "reason": answer["reasonCode"]}
+            result = await self.im.send(to, channel_type, payload, client_msg_no=msg_no)
+            ack = {"id": result["messageId"], "seq": result["messageSeq"], "reason": result["reasonCode"]}
         except WKIMError as error:
             if error.code < 0:
                 return
             ack = {"id": "0", "seq": 0, "reason": error.code}
-        self.unanswered.pop(client_seq, None)
-        tell("ack", clientSeq=client_seq, **ack)
+        self.unacked.pop(client_seq, None)
+        emit("ack", clientSeq=client_seq, **ack)
 
 
 async def main():
@@ -103,8 +105,8 @@ async def main():
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     while line := await lines.readline():
-        order = json.loads(line)
-        await getattr(user, order.pop("order"))(**order)
+        request = json.loads(line)
+        await getattr(user, request.pop("command"))(**request)
 
 
 asyncio.run(main())

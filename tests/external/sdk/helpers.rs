@@ -1,12 +1,12 @@
-//! Steps and checks that the tests of all SDKs share.
+//! Helpers and assertions that the tests of all SDKs share.
 
 use super::user::SdkUser;
 use serde_json::{Value, json};
 use std::time::Duration;
 use wukong_tests::support::{Options, Server, wait_for};
 
-/// Turns a hang into a failure. It is below the 65 s after which the server repeats an unacknowledged RECV, so that the
-/// repetition cannot hide a lost delivery.
+/// Timeout for every wait in the SDK tests. It is shorter than the 65 s after which the server resends an
+/// unacknowledged RECV, so that a resend cannot hide a lost delivery.
 pub const SDK_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn token_auth_options() -> Options {
@@ -22,7 +22,8 @@ pub fn post_ok(server: &Server, path: &str, body: &Value) {
     assert_eq!((response.status, response.json()), (200, json!({"status": 200})), "{path}");
 }
 
-/// Both say 60 things; half way through the server is killed, and started again. Returns when everything was answered.
+/// Sends 60 messages from each user and kills the server halfway through. Then restarts the server, and waits until
+/// both users have reconnected and every message has a SENDACK.
 pub fn send_across_crash(server: &mut Server, users: [&SdkUser; 2], send: impl Fn(&SdkUser, &str)) {
     for n in 0..60 {
         users.iter().for_each(|user| send(user, &n.to_string()));
@@ -42,18 +43,19 @@ pub fn received_texts(user: &SdkUser) -> Vec<String> {
     user.state().received.iter().map(|r| r.text.clone()).collect()
 }
 
+/// Waits until `user` has received at least `count` messages.
 pub fn wait_for_received(user: &SdkUser, count: usize) {
     wait_for("messages to arrive", SDK_TIMEOUT, || (user.state().received.len() >= count).then_some(()));
 }
 
-/// Checks that a kicked user does not reconnect. The wait exceeds the first reconnect delay of every SDK; the longest
-/// is a constant of 3 s in wukongimjssdk.
+/// Asserts that a kicked user does not reconnect. The wait is longer than the first reconnect delay of every SDK. The
+/// longest such delay is 3 s, in wukongimjssdk.
 pub fn assert_stays_disconnected(user: &SdkUser) {
     sleep(4.0);
-    assert_eq!(user.state().connect_count(), 1, "kicked is not lost");
+    assert_eq!(user.state().connect_count(), 1, "a kicked client must not reconnect");
 }
 
-/// Nothing went wrong that the SDK or its driver noticed.
+/// Asserts that no error was recorded for any of `users`.
 pub fn assert_no_errors(users: &[&SdkUser]) {
     for user in users {
         assert!(user.state().errors.is_empty(), "{}: {:?}", user.uid(), user.state().errors);

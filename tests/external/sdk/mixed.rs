@@ -9,17 +9,18 @@ use std::collections::HashSet;
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Server, consistency, wait_for};
 
-/// The node of an SDK dies for good. The SDK asks for a route again, and goes on at another.
+/// The node of one user is killed and does not restart. The SDK must request a new route and continue on another node.
 #[test]
 #[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn sdk_reconnects_to_another_node_after_node_crash() {
     let mut cluster = Cluster::start(&token_auth_options());
-    // So ann's route names the first node, and it leads the chat too. Bob is at the third.
+    // Make the first node lead all slots, so that it leads the channel and `/route` sends ann to it. Bob connects to
+    // the third node.
     cluster.operator(0).lead_all_slots();
-    let [ann_node, api_node, bob_node] = &mut cluster.nodes[..] else { unreachable!("three nodes") };
+    let [ann_node, api_node, bob_node] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     ["ann", "bob"].iter().for_each(|uid| api_node.api().set_token(uid, "t", 1));
     let route = || api_node.api().get("/route?uid=ann").json();
-    wait_for("the route", SDK_TIMEOUT, || (route()["tcp_addr"] == ann_node.tcp()).then_some(()));
+    wait_for("/route to return the first node", SDK_TIMEOUT, || (route()["tcp_addr"] == ann_node.tcp()).then_some(()));
     let ann = SdkUser::start_with(Client::JavaScript, "ann", "t", api_node, None);
     let bob =
         SdkUser::start_with(Client::OldJavaScript, "bob", "t", api_node, Some(&format!("ws://{}", bob_node.ws())));
@@ -34,9 +35,9 @@ fn sdk_reconnects_to_another_node_after_node_crash() {
     for_both(SdkUser::wait_until_connected);
     exchange_messages("acknowledged");
     for_both(SdkUser::wait_for_all_acks);
-    exchange_messages("under way");
+    exchange_messages("in flight");
     ann_node.kill9();
-    exchange_messages("meanwhile");
+    exchange_messages("during failover");
     ann.wait_for_connects(2);
     for_both(SdkUser::wait_for_all_acks);
     exchange_messages("afterwards");
@@ -47,27 +48,29 @@ fn sdk_reconnects_to_another_node_after_node_crash() {
     report.assert_clean("after a failover");
     assert_eq!((report.acked, report.stored), (80, 80));
     for user in [&ann, &bob] {
-        wait_for("the last one", SDK_TIMEOUT, || {
+        wait_for("the last message", SDK_TIMEOUT, || {
             user.state().received.iter().any(|r| r.text == "afterwards 9").then_some(())
         });
         assert_eq!(user.state().errors, [""; 0]);
     }
-    // Bob stayed, and misses nothing. The next leader may push a message again, and says so (semantics 5.9.4).
+    // Bob stayed connected and must have received every message. The new leader may redeliver a message with the DUP
+    // flag (semantics 5.9.4).
     let (received, mut seen) = (bob.state().received.clone(), HashSet::new());
     let received_ids: Vec<i64> = received.iter().filter(|r| seen.insert(r.id) || !r.dup).map(|r| r.id).collect();
     assert_eq!(received_ids, stored.iter().filter(|s| s.from == "ann").map(|s| s.id).collect::<Vec<_>>());
-    // Ann was away, and syncs.
-    let page = ann.call(&json!({"order": "messages", "peer": "bob", "start": 1, "end": 0, "limit": 100, "mode": 1}));
+    // Ann was disconnected for a while, and catches up by syncing.
+    let page = ann.call(&json!({"command": "messages", "peer": "bob", "start": 1, "end": 0, "limit": 100, "mode": 1}));
     let synced: Vec<i64> =
-        page["rows"].as_array().expect("rows").iter().map(|row| ReceivedMessage::parse(row).id).collect();
+        page["rows"].as_array().expect("rows is an array").iter().map(|row| ReceivedMessage::parse(row).id).collect();
     assert_eq!(synced, stored.iter().map(|s| s.id).collect::<Vec<_>>());
 }
 
-/// Two minutes behind a proxy with a limit of one minute, at half the time: proxies with 30 s exist, so no pause between two
-/// words of the server may be longer. The SDKs and the server keep their own times. [`Client::Go`] cannot do this.
+/// Keeps clients idle for 60 s behind a proxy with an idle timeout of 30 s. Such proxies exist, so the gap between two
+/// frames from the server must never be longer. The SDKs and the server use their default timers. [`Client::Go`] is
+/// excluded because it cannot stay connected while idle.
 ///
-/// The minute cannot be shortened: the test also covers the heartbeats of the SDKs, and easyjssdk has constants for its
-/// ping interval (25 s) and its pong timeout (10 s).
+/// The test cannot be shortened because it also covers the SDKs' heartbeats, and easyjssdk has a fixed ping interval
+/// (25 s) and pong timeout (10 s).
 #[test]
 #[ignore = "needs Node.js, Python and `scripts/clients.sh js python`; takes over a minute"]
 fn idle_client_behind_proxy_stays_connected() {
@@ -86,7 +89,7 @@ fn idle_client_behind_proxy_stays_connected() {
     for user in &users {
         ann.send(user.uid(), "still there?");
         wait_for_received(user, 1);
-        assert_eq!(user.state().statuses.len(), 1, "{} was connected all the time", user.uid());
+        assert_eq!(user.state().statuses.len(), 1, "{} must stay connected", user.uid());
     }
     assert_eq!(proxy.idle_timeouts(), 0);
     assert_no_errors(&users.each_ref());

@@ -1,10 +1,10 @@
-//! The published SDKs, unmodified, against the real server.
+//! Runs the published SDKs, unmodified, against the real server.
 //!
-//! Each SDK has a module, so a name filter selects it: `sdk::wukongimjssdk_1_3_5::`. All of them run the cases of
-//! [`cases`]; the tests of [`mixed`] use several SDKs at once. Every test is ignored by default, because its SDK must
-//! be installed with `scripts/clients.sh`. A selected test fails if its SDK is missing.
+//! Each SDK has its own module, which a test filter such as `sdk::wukongimjssdk_1_3_5::` can select. Every SDK runs the
+//! shared cases in [`cases`], and the tests in [`mixed`] use several SDKs at once. All tests are ignored by default,
+//! because the SDKs must first be installed with `scripts/clients.sh`. A selected test fails if its SDK is missing.
 
-/// Declares one test for each shared case. The first argument is the `ignore` attribute, the second the SDK.
+/// Declares one test for each shared case. The arguments are the `ignore` attribute and a variant of `Client`.
 macro_rules! shared_cases {
     (#[$ignore:meta] $client:ident) => {
         shared_cases!(#[$ignore] $client:

@@ -1,5 +1,5 @@
-//! A proxy between clients and a server, as operators put one there: it cuts off who hears nothing from the server for too long. It also
-//! loses answers when it is told to.
+//! A TCP proxy between clients and a server. Like a typical load balancer, it closes a connection on which the server
+//! has been idle for too long. Tests can also make it drop the server's responses.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -7,26 +7,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// A handle to a running proxy.
 pub struct Proxy {
     address: String,
     state: Arc<ProxyState>,
 }
 
+/// The state that the handle shares with the relay threads.
 struct ProxyState {
     server_addr: String,
     idle_timeout: Duration,
     drop_responses: AtomicBool,
-    /// Connections that were silent for too long.
+    /// Number of connections that were closed by the idle timeout.
     idle_timeouts: AtomicUsize,
-    /// The server's side of each connection so far.
+    /// The server-side socket of each connection opened since the last `close_all`.
     server_conns: Mutex<Vec<TcpStream>>,
 }
 
 impl Proxy {
-    /// In front of the port of a server.
+    /// Starts a proxy for `server_addr` on a free local port.
     pub fn start(server_addr: &str, idle_timeout: Duration) -> Proxy {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind the proxy port");
+        let address = listener.local_addr().expect("failed to get the proxy address").to_string();
         let state = Arc::new(ProxyState {
             server_addr: server_addr.to_owned(),
             idle_timeout,
@@ -35,7 +37,7 @@ impl Proxy {
             server_conns: Mutex::default(),
         });
         let acceptor_state = state.clone();
-        // Ends with the process; a listener has no time-out.
+        // This thread runs until the process exits, because `accept` has no timeout.
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
                 acceptor_state.spawn_relay(client);
@@ -44,36 +46,36 @@ impl Proxy {
         Proxy { address, state }
     }
 
-    /// Where clients connect.
+    /// Returns the proxy's URL with the given scheme.
     pub fn url(&self, scheme: &str) -> String {
         format!("{scheme}://{}", self.address)
     }
 
-    /// How many connections were cut off for their silence.
+    /// Returns the number of connections that were closed by the idle timeout.
     pub fn idle_timeouts(&self) -> usize {
         self.state.idle_timeouts.load(Ordering::Relaxed)
     }
 
-    /// From now on nothing that the server says arrives, or everything again.
+    /// Sets whether the proxy discards all data from the server instead of forwarding it.
     pub fn set_drop_responses(&self, enabled: bool) {
         self.state.drop_responses.store(enabled, Ordering::Relaxed);
     }
 
-    /// Cuts every connection.
+    /// Closes all open connections.
     pub fn close_all(&self) {
-        for server in self.state.server_conns.lock().expect("nobody panics with it").drain(..) {
+        for server in self.state.server_conns.lock().expect("lock poisoned").drain(..) {
             let _ = server.shutdown(Shutdown::Both);
         }
     }
 }
 
 impl ProxyState {
-    /// Joins a client with the server. Without a server the client is closed.
+    /// Connects to the server and spawns one relay thread per direction. Closes `client` if the server is unreachable.
     fn spawn_relay(self: &Arc<ProxyState>, client: TcpStream) {
         let Ok(server) = TcpStream::connect(&self.server_addr) else { return };
-        let copy = |stream: &TcpStream| stream.try_clone().expect("a second handle");
-        self.server_conns.lock().expect("nobody panics with it").push(copy(&server));
-        server.set_read_timeout(Some(self.idle_timeout)).expect("a time-out");
+        let copy = |stream: &TcpStream| stream.try_clone().expect("failed to clone the socket");
+        self.server_conns.lock().expect("lock poisoned").push(copy(&server));
+        server.set_read_timeout(Some(self.idle_timeout)).expect("failed to set the read timeout");
         let (mut to_server, mut to_client) = ((copy(&client), copy(&server)), (server, client));
         std::thread::spawn(move || {
             let _ = std::io::copy(&mut to_server.0, &mut to_server.1);

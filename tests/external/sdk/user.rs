@@ -1,4 +1,4 @@
-//! A user of a published SDK: a process around the driver of that client.
+//! [`SdkUser`] runs the driver process of a published SDK, sends it requests and records the events that it reports.
 
 use super::client::Client;
 use super::helpers::SDK_TIMEOUT;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use wukong_tests::support::{SenderLog, SentMessage, Server, TempDir, Victim, wait_for};
 
-/// A message as the SDK hands it to the application.
+/// A message as the SDK delivers it to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedMessage {
     pub from: String,
@@ -20,17 +20,18 @@ pub struct ReceivedMessage {
     pub seq: u64,
     pub client_msg_no: String,
     pub text: String,
-    /// The server says that it may have come before.
+    /// The DUP flag, which indicates that the message may have been delivered before.
     pub dup: bool,
 }
 
 impl ReceivedMessage {
+    /// Parses a `recv` event, or one row of a `messages` event.
     pub fn parse(event: &Value) -> ReceivedMessage {
         let text = |name: &str| event[name].as_str().unwrap_or_else(|| panic!("no {name} in {event}")).to_owned();
         ReceivedMessage {
             from: text("from"),
-            id: text("id").parse().expect("a number"),
-            seq: event["seq"].as_u64().expect("a seq"),
+            id: text("id").parse().expect("id is a decimal number"),
+            seq: event["seq"].as_u64().expect("seq is an integer"),
             client_msg_no: text("clientMsgNo"),
             text: text("text"),
             dup: event["dup"] == true,
@@ -38,23 +39,29 @@ impl ReceivedMessage {
     }
 }
 
-/// What the process told so far.
+/// The events that a driver has reported so far.
 #[derive(Default)]
 pub struct SdkState {
+    /// The messages sent and their outcomes.
     pub sender_log: SenderLog,
+    /// Maps a client seq to the index of the message in `sender_log.sent`.
     by_client_seq: HashMap<u64, usize>,
-    /// Then a message may come again if it is marked so (semantics 5.9.4), and is dropped as an application would.
+    /// If `true`, a redelivered message with the DUP flag is dropped, as an application would do (semantics 5.9.4). Set
+    /// in test modes that kill a node.
     allow_redelivery: bool,
     pub received: Vec<ReceivedMessage>,
-    /// Content, channel and type of commands.
+    /// The command messages received, each with its content, channel id and channel type.
     pub commands: Vec<Value>,
-    /// 0 closed, 1 connected, 3 refused, 4 kicked; and the reason code of the server.
+    /// Connection status changes as (status, server reason code, time). The status is 0 for closed, 1 for connected, 3
+    /// for login rejected and 4 for kicked.
     pub statuses: Vec<(i64, i64, Instant)>,
+    /// Responses that [`SdkUser::call`] has not consumed yet.
     responses: Vec<Value>,
-    /// Reason codes of messages that broke a rule of their channel.
+    /// Reason codes of the messages that were rejected because the sender lacked permission.
     pub denied_reasons: Vec<i64>,
-    /// Messages that were first refused because the SDK had no keys yet.
+    /// Number of sends that were rejected because they used the keys of a previous session.
     pub stale_key_rejections: usize,
+    /// Errors that the driver reported, and unexpected SENDACKs.
     pub errors: Vec<String>,
 }
 
@@ -63,7 +70,7 @@ impl SdkState {
         self.statuses.last().is_some_and(|s| s.0 == 1)
     }
 
-    /// How often a connection was made.
+    /// Returns the number of successful logins.
     pub fn connect_count(&self) -> usize {
         self.statuses.iter().filter(|s| s.0 == 1).count()
     }
@@ -72,7 +79,7 @@ impl SdkState {
         let number = |name: &str| event[name].as_i64().unwrap_or(-1);
         match event["event"].as_str() {
             Some("sent") => {
-                let text = |name: &str| event[name].as_str().expect("a text").to_owned();
+                let text = |name: &str| event[name].as_str().expect("expected a JSON string").to_owned();
                 self.by_client_seq.insert(number("clientSeq") as u64, self.sender_log.sent.len());
                 let (client_msg_no, payload) = (text("clientMsgNo"), text("payload").into());
                 self.sender_log.sent.push(SentMessage { client_msg_no, payload, ack: None, refused: false });
@@ -80,24 +87,24 @@ impl SdkState {
             Some("ack") => {
                 let index = self.by_client_seq.get(&(number("clientSeq") as u64));
                 let Some(sent) = index.and_then(|index| self.sender_log.sent.get_mut(*index)) else {
-                    return self.errors.push(format!("an answer to nothing: {event}"));
+                    return self.errors.push(format!("SENDACK for an unknown message: {event}"));
                 };
-                let id: i64 = event["id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
+                let id: i64 = event["id"].as_str().and_then(|id| id.parse().ok()).expect("id is a decimal string");
                 let ack = (id, number("seq") as u64);
                 match number("reason") {
                     1 if sent.ack.is_none_or(|a| a == ack) => sent.ack = Some(ack),
-                    1 => self.errors.push(format!("two different answers: {:?}, then {event}", sent.ack)),
-                    // Too late or too much: the SDK does not send it again, whatever became of it.
+                    1 => self.errors.push(format!("conflicting SENDACKs: {:?}, then {event}", sent.ack)),
+                    // Timeout or rate limit. The SDK does not resend the message, which may or may not be stored.
                     15 | 22 => sent.refused = true,
-                    // Who is no member, or may not speak.
+                    // The sender is not a member, is on the deny list or is not on the allow list.
                     3 | 4 | 13 => {
                         sent.refused = true;
                         self.denied_reasons.push(number("reason"));
                     }
-                    // What is said between opening the socket and CONNACK goes out with the keys of the former session, and
-                    // again after CONNACK with the right ones: the second answer counts, and must come.
+                    // A message that is sent between opening the socket and CONNACK uses the keys of the previous
+                    // session. The SDK resends it after CONNACK, so the message stays pending until the second SENDACK.
                     9 => self.stale_key_rejections += 1,
-                    _ => self.errors.push(format!("refused: {event}")),
+                    _ => self.errors.push(format!("unexpected rejection: {event}")),
                 }
             }
             Some("command") => self.commands.push(event),
@@ -108,58 +115,61 @@ impl SdkState {
                 }
             }
             Some("status") => self.statuses.push((number("status"), number("reason"), Instant::now())),
-            Some("fault") => self.errors.push(event["text"].as_str().unwrap_or_default().to_owned()),
+            Some("error") => self.errors.push(event["text"].as_str().unwrap_or_default().to_owned()),
             _ => self.responses.push(event),
         }
     }
 }
 
+/// One user of an SDK, backed by a driver process that is killed on drop.
 pub struct SdkUser {
     uid: String,
     child: Child,
     stdin: Mutex<ChildStdin>,
     state: Arc<Mutex<SdkState>>,
     send_count: AtomicUsize,
+    /// Holds `sdk.log`, the stderr of the driver.
     dir: TempDir,
     victim: Victim,
 }
 
 impl SdkUser {
-    /// A user of the SDK in old apps who connects to where the API of `server` says, with `token`.
+    /// Starts a user of wukongimjssdk 1.0.4 that logs in with `token` at the address that `/route` returns.
     pub fn start(uid: &str, token: &str, server: &Server) -> SdkUser {
         SdkUser::start_with(Client::OldJavaScript, uid, token, server, None)
     }
 
-    /// The same of any SDK. `addr` is where to connect, when not where the API says.
+    /// Starts a user of the SDK `client`. The user connects to `addr`, or to the address that `/route` returns if
+    /// `addr` is `None`.
     pub fn start_with(client: Client, uid: &str, token: &str, server: &Server, addr: Option<&str>) -> SdkUser {
         let dir = TempDir::new();
-        let log_file = File::create(dir.path().join("sdk.log")).expect("a log file");
+        let log_file = File::create(dir.path().join("sdk.log")).expect("failed to create the log file");
         let mut child = client
             .command()
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log_file)
             .spawn()
-            .unwrap_or_else(|e| panic!("{client:?} does not start: {e}"));
+            .unwrap_or_else(|e| panic!("failed to start the {client:?} driver: {e}"));
         let victim = server.victim.clone();
         let state = Arc::new(Mutex::new(SdkState {
             sender_log: SenderLog::new(uid),
             allow_redelivery: victim.exists(),
             ..SdkState::default()
         }));
-        let (stdout, reader_state) = (child.stdout.take().expect("piped"), state.clone());
+        let (stdout, reader_state) = (child.stdout.take().expect("stdout is piped"), state.clone());
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                let event = serde_json::from_str(&line).unwrap_or_else(|_| json!({"event": "fault", "text": line}));
-                reader_state.lock().expect("nobody panics with it").on_event(event);
+                let event = serde_json::from_str(&line).unwrap_or_else(|_| json!({"event": "error", "text": line}));
+                reader_state.lock().expect("lock poisoned").on_event(event);
             }
         });
-        let stdin = Mutex::new(child.stdin.take().expect("piped"));
+        let stdin = Mutex::new(child.stdin.take().expect("stdin is piped"));
         let send_count = AtomicUsize::new(0);
         let uid = uid.to_owned();
         let user = SdkUser { uid, child, stdin, state, send_count, dir, victim };
         let mut start_request =
-            json!({"order": "start", "uid": user.uid, "token": token, "api": format!("http://{}", server.http())});
+            json!({"command": "start", "uid": user.uid, "token": token, "api": format!("http://{}", server.http())});
         if let Some(addr) = addr {
             start_request["addr"] = json!(addr);
         }
@@ -172,51 +182,54 @@ impl SdkUser {
     }
 
     pub fn state(&self) -> MutexGuard<'_, SdkState> {
-        self.state.lock().expect("nobody panics with it")
+        self.state.lock().expect("lock poisoned")
     }
 
     fn write_request(&self, request: &Value) {
         if self.victim.exists() {
-            // Or a burst of orders would still lie in the pipe when the victim dies, and nothing be under way.
+            // Slow down the requests. Otherwise a burst could still be in the pipe when the node is killed, and no
+            // message would be in flight.
             std::thread::sleep(Duration::from_millis(15));
             self.victim.step();
         }
-        let mut stdin = self.stdin.lock().expect("nobody panics with it");
+        let mut stdin = self.stdin.lock().expect("lock poisoned");
         writeln!(stdin, "{request}")
             .and_then(|()| stdin.flush())
-            .unwrap_or_else(|e| panic!("{} is gone: {e}", self.uid));
+            .unwrap_or_else(|e| panic!("failed to write to the driver of {}: {e}", self.uid));
     }
 
+    /// Sends `text` to the user `to`, without waiting for the SENDACK.
     pub fn send(&self, to: &str, text: &str) {
         self.send_to(to, 1, text);
     }
 
+    /// Sends `text` to the channel `to`, without waiting for the SENDACK.
     pub fn send_to(&self, to: &str, channel_type: u8, text: &str) {
         self.send_count.fetch_add(1, Ordering::Relaxed);
-        self.write_request(&json!({"order": "send", "to": to, "type": channel_type, "text": text}));
+        self.write_request(&json!({"command": "send", "to": to, "type": channel_type, "text": text}));
     }
 
-    /// How many messages it was told to send.
+    /// Returns the number of send requests written to the driver.
     pub fn send_count(&self) -> usize {
         self.send_count.load(Ordering::Relaxed)
     }
 
-    /// Gives an order that is answered, and waits for the answer.
+    /// Writes a request that has a response, such as `conversations` or `messages`, and waits for the response.
     pub fn call(&self, request: &Value) -> Value {
         self.write_request(request);
-        wait_for("an answer of the SDK", SDK_TIMEOUT, || {
+        wait_for("a response from the driver", SDK_TIMEOUT, || {
             let mut state = self.state();
             assert!(state.errors.is_empty(), "{}: {:?}", self.uid, state.errors);
             state.responses.pop()
         })
     }
 
-    /// Waits for the first connection.
+    /// Waits until the SDK is connected.
     pub fn wait_until_connected(&self) {
         self.wait_for_connects(1);
     }
 
-    /// Waits until the SDK has connected that many times and is connected.
+    /// Waits until the SDK is connected and has logged in at least `times` times.
     pub fn wait_for_connects(&self, times: usize) {
         wait_for("the SDK to connect", SDK_TIMEOUT, || {
             let state = self.state();
@@ -224,17 +237,17 @@ impl SdkUser {
         });
     }
 
-    /// Waits for the answers to what was sent until now, while more is sent.
+    /// Waits until the messages sent so far have a SENDACK. Another thread may keep sending during the wait.
     pub fn wait_for_earlier_acks(&self) {
         let count = self.state().sender_log.sent.len();
-        wait_for("answers to the earlier messages", SDK_TIMEOUT, || {
+        wait_for("SENDACKs for the earlier messages", SDK_TIMEOUT, || {
             self.state().sender_log.sent[..count].iter().all(|sent| sent.ack.is_some() || sent.refused).then_some(())
         });
     }
 
-    /// Waits until every message has an answer.
+    /// Waits until the driver has sent every requested message and each one has a SENDACK.
     pub fn wait_for_all_acks(&self) {
-        wait_for("answers to all messages", SDK_TIMEOUT, || {
+        wait_for("SENDACKs for all messages", SDK_TIMEOUT, || {
             let sender_log = &self.state().sender_log;
             let all_sent = sender_log.sent.len() == self.send_count();
             (all_sent && sender_log.pending() == 0).then_some(())
@@ -254,7 +267,7 @@ impl Drop for SdkUser {
                 |_| String::new(),
                 |t| format!("{:?} {:?}", t.statuses, t.errors.iter().take(5).collect::<Vec<_>>()),
             );
-            eprintln!("--- {}: {summary}; the end of what the SDK logged:\n{log}\n---", self.uid);
+            eprintln!("--- {}: {summary}; end of the SDK log:\n{log}\n---", self.uid);
         }
     }
 }

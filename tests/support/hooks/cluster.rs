@@ -6,18 +6,22 @@ use serde_json::{Value, json};
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
 
+/// Starts three nodes with one shard each. `options` holds extra arguments, separated by whitespace.
 pub fn start(options: &str) -> Cluster {
     Cluster::start(&options.split_whitespace().fold(Options::default().env("WK_SHARDS", "1"), Options::arg))
 }
 
+/// Sends a GET request and returns the JSON response.
 pub fn get(server: &Server, path: &str) -> Value {
     server.api().get(path).json()
 }
 
+/// Returns the elements of a JSON array, or an empty slice for any other value.
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Posts `body`, asserts status 200, and returns the JSON response.
 #[track_caller]
 pub fn post(server: &Server, path: &str, body: Value) -> Value {
     let response = server.api().post(path, &body);
@@ -25,11 +29,13 @@ pub fn post(server: &Server, path: &str, body: Value) -> Value {
     response.json()
 }
 
-/// For each node a group of ann and bob that it leads.
+/// Creates one group per node, in a slot that the node leads, with the members ann and bob.
+///
+/// Returns the group ids in node order. Each id starts with `name`.
 pub fn create_groups(c: &Cluster, name: &str) -> Vec<String> {
     let group = |node: &Server| {
         let (mut ids, own_route) = ((0..).map(|n| format!("{name}{n}")), get(node, "/route"));
-        let id = wait_for("a slot", HOOK_TIMEOUT, || {
+        let id = wait_for("a group id that this node leads", HOOK_TIMEOUT, || {
             ids.next().filter(|id| get(node, &format!("/route?uid={id}")) == own_route)
         });
         post(node, "/channel", json!({"channel_id": id, "channel_type": 2, "subscribers": ["ann", "bob"]}));
@@ -38,20 +44,24 @@ pub fn create_groups(c: &Cluster, name: &str) -> Vec<String> {
     c.nodes.iter().map(group).collect()
 }
 
+/// Builds a `/message/send` body from ann to `group`. `text` is both the payload and the `client_msg_no`.
 pub fn message(group: &str, text: &str) -> Value {
     json!({"from_uid": "ann", "channel_id": group, "channel_type": 2, "client_msg_no": text, "payload": base64(text)})
 }
 
+/// Sends `text` to each of `groups` through `server`, and asserts that it is accepted.
 pub fn send(server: &Server, groups: &[String], text: &str) {
     groups.iter().for_each(|group| assert_eq!(post(server, "/message/send", message(group, text))["reason"], 1));
 }
 
+/// Kills node 3, and waits until nodes 1 and 2 both report a live leader for every slot.
 pub fn kill_third(c: &mut Cluster) {
     c.nodes[2].kill9();
     let is_led = |slot: &Value| slot["leader_id"] == 1 || slot["leader_id"] == 2;
     wait_until("new leaders", || (0..2).all(|index| list(&c.status(index)["slots"]).iter().all(is_led)));
 }
 
+/// Logs in over TCP. Returns `None` if the login fails.
 pub fn login(server: &Server, uid: &str, token: &str, device_flag: u8) -> Option<Connection> {
     Connection::connect(&server.tcp(), &Login { device_flag, token: token.into(), ..Login::new(uid) }).ok()
 }

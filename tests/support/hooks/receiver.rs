@@ -1,4 +1,4 @@
-//! A back end that speaks HTTP and gRPC at one port, answers as a test says, and remembers its calls.
+//! A fake webhook backend. It serves HTTP and gRPC on one port, records all calls, and replies as the test specifies.
 
 use crate::support::ports::Listener;
 use bytes::Bytes;
@@ -17,67 +17,85 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 
+/// The backend's reaction to one call.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// Success, with this data.
+    /// Success, with this string as the HTTP body or the gRPC `data` field.
     Success(String),
-    /// Success after a while.
+    /// Success after this delay.
     Slow(Duration),
-    /// 500; the error Unknown of gRPC.
+    /// HTTP status 500, or gRPC status `UNKNOWN`.
     Error,
-    /// 503; Unavailable.
+    /// HTTP status 503, or gRPC status `UNAVAILABLE`.
     Busy,
-    /// This status of HTTP, with a place to go to.
+    /// HTTP only: this status, with a `Location` header and an empty body.
     Status(u16),
-    /// The same with a body.
+    /// HTTP only: this status and body.
     Body(u16, String),
-    /// Of gRPC: an `EventResp` without any field.
+    /// gRPC only: an `EventResp` with no fields set.
     Empty,
+    /// Keeps the connection open and never responds.
     NoResponse,
+    /// Aborts the call without a response.
     CloseConnection,
 }
 
+/// Success without any data.
 pub const OK: Reply = Reply::Success(String::new());
 
+/// One call that the backend received.
 #[derive(Clone, Debug)]
 pub struct Call {
+    /// The request's method, URI and headers.
     pub head: Parts,
-    /// Counts the connections of a receiver.
+    /// Index of the connection that carried the call. Each [`Receiver`] counts from 0.
     pub connection: usize,
+    /// The event name, such as `msg.notify`.
     pub event: String,
+    /// The unparsed event data: the HTTP body or the gRPC `data` field.
     pub text: String,
+    /// `text` parsed as JSON, or null if it is not valid JSON.
     pub body: Value,
+    /// Whether the handler chose `Success`, `Slow`, or a `Status` below 300.
     pub accepted: bool,
 }
 
 impl Call {
+    /// Returns the value of the request header `name`, or an empty string if it is missing.
     pub fn header(&self, name: &str) -> &str {
         self.head.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 
+    /// Returns the elements of the body if it is an array, otherwise the body as the only item.
     pub fn items(&self) -> Vec<Value> {
         self.body.as_array().cloned().unwrap_or_else(|| vec![self.body.clone()])
     }
 }
 
+/// The state that a test shares with the backend.
 pub struct ReceiverState {
+    /// All calls so far, in order of arrival.
     pub calls: Vec<Call>,
+    /// Chooses the reply to each call.
     pub handler: Box<dyn FnMut(&Call) -> Reply + Send>,
 }
 
+/// A thread-safe handle to a [`ReceiverState`].
 pub type SharedState = Arc<Mutex<ReceiverState>>;
 
+/// Creates a state with the given handler and no calls.
 pub fn shared_state(handler: impl FnMut(&Call) -> Reply + Send + 'static) -> SharedState {
     Arc::new(Mutex::new(ReceiverState { calls: Vec::new(), handler: Box::new(handler) }))
 }
 
-/// Its port and all its connections close when it is dropped.
+/// A running backend. Dropping it closes its port and all of its connections.
 pub struct Receiver {
     serving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
     _port: Listener,
 }
 
 impl Receiver {
+    /// Starts a backend on `port` of 127.0.0.1, in its own thread. It uses TLS if `tls` is given.
     pub fn start(port: u16, state: SharedState, tls: Option<TlsAcceptor>) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let port = Listener::bind(port).unwrap();
@@ -118,7 +136,7 @@ type BoxResponse = Response<BoxBody<Bytes, Infallible>>;
 
 async fn serve(request: Request<Incoming>, connection: usize, state: SharedState) -> Result<BoxResponse, &'static str> {
     let (head, body) = request.into_parts();
-    let bytes = body.collect().await.map_err(|_| "cut off")?.to_bytes();
+    let bytes = body.collect().await.map_err(|_| "failed to read the request body")?.to_bytes();
     let grpc = head.version == Version::HTTP_2;
     let (event, text) = if grpc {
         assert_eq!(head.uri.path(), "/wkhook.WebhookService/SendWebhook");
@@ -143,13 +161,13 @@ async fn serve(request: Request<Incoming>, connection: usize, state: SharedState
     match reply {
         Reply::Slow(time) => tokio::time::sleep(time).await,
         Reply::NoResponse => std::future::pending().await,
-        Reply::CloseConnection => return Err("hung up"),
+        Reply::CloseConnection => return Err("call aborted by the test"),
         _ => {}
     }
     Ok(if grpc { grpc_response(reply) } else { http_response(reply) })
 }
 
-/// Takes a field of text off the front of a protobuf message.
+/// Removes the protobuf string field `number` from the front of `rest`, and returns its value.
 fn read_field(number: u8, rest: &mut &[u8]) -> String {
     assert_eq!(rest.split_off_first(), Some(&(number << 3 | 2)));
     let digits = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80).unwrap()).unwrap();
@@ -175,9 +193,11 @@ fn grpc_response(reply: Reply) -> BoxResponse {
     let message = match reply {
         Reply::Error => return error(2).body(BoxBody::default()).unwrap(),
         Reply::Busy => return error(14).body(BoxBody::default()).unwrap(),
-        Reply::Success(text) => {
-            [&[8, 1, 0x12, i8::try_from(text.len()).expect("short") as u8], text.as_bytes()].concat()
-        }
+        Reply::Success(text) => [
+            &[8, 1, 0x12, i8::try_from(text.len()).expect("the reply must be at most 127 bytes") as u8],
+            text.as_bytes(),
+        ]
+        .concat(),
         Reply::Empty => Vec::new(),
         _ => vec![8, 1],
     };

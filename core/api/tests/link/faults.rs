@@ -175,10 +175,15 @@ impl World {
     fn arrive(&mut self, from: NodeId, incarnation: u64, frame: &Bytes) {
         let to = other(from);
         let mut items = Vec::new();
-        self.node(to).links.receive(from, Incarnation(incarnation), frame, &mut items).expect("a generated frame should decode");
+        self.node(to)
+            .links
+            .receive(from, Incarnation(incarnation), frame, &mut items)
+            .expect("a generated frame should decode");
         self.received += items.len();
         for item in items {
-            let Item::Group { group: Group::Slot(slot), .. } = &item else { panic!("received an item that was never sent: {item:?}") };
+            let Item::Group { group: Group::Slot(slot), .. } = &item else {
+                panic!("received an item that was never sent: {item:?}")
+            };
             let (sent, received) = self.sent.get_mut(&(from, slot.0)).expect("a received slot should have sent items");
             let at = sent[*received..].iter().position(|s| *s == item);
             *received += 1 + at.unwrap_or_else(|| panic!("item was not sent or arrived out of order: {item:?}"));

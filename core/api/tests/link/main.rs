@@ -43,7 +43,13 @@ fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
 fn every_kind_is_generated() {
     let mut runner = TestRunner::deterministic();
     let names: BTreeSet<&str> = (0..generators::MESSAGE_KINDS)
-        .map(|kind| generators::message(kind).new_tree(&mut runner).expect("the strategy should generate a message").current().name())
+        .map(|kind| {
+            generators::message(kind)
+                .new_tree(&mut runner)
+                .expect("the strategy should generate a message")
+                .current()
+                .name()
+        })
         .collect();
     assert_eq!(names.len(), generators::MESSAGE_KINDS, "each number must generate a different kind: {names:?}");
 }
@@ -130,6 +136,9 @@ fn each_peer_shard_gets_its_own_frame() {
         a.send(B, SlotId(slot), heartbeat(slot, 1, 1));
     }
     let frames = pair::frames(&mut a, wukong_api::time::Instant(0));
-    let shards: Vec<u8> = frames.iter().map(|(_, f)| wukong_proto::peer::frame_shard(f).expect("the frame should name a shard")).collect();
+    let shards: Vec<u8> = frames
+        .iter()
+        .map(|(_, f)| wukong_proto::peer::frame_shard(f).expect("the frame should name a shard"))
+        .collect();
     assert_eq!(shards, [0, 1, 2, 3], "expected one frame per remote shard");
 }

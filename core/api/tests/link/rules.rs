@@ -111,20 +111,28 @@ fn misaddressed_and_stale_frames_are_dropped_and_counted() {
 
     let mut other_cluster = Links::new(replica(B), Incarnation(1), CLUSTER + 1, 1, ShardId(0));
     other_cluster.on_link_up(process(A, 1, 1));
-    other_cluster.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
+    other_cluster
+        .receive(A, Incarnation(1), &frame, &mut received)
+        .expect("the frame should be dropped without an error");
     let mut restarted = links(B, 2);
     restarted.on_link_up(process(A, 1, 1));
     restarted.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     let mut knows_newer_peer = links(B, 1);
     knows_newer_peer.on_link_up(process(A, 2, 1));
-    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
+    knows_newer_peer
+        .receive(A, Incarnation(1), &frame, &mut received)
+        .expect("the frame should be dropped without an error");
     knows_newer_peer.on_link_up(process(A, 1, 1));
-    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
+    knows_newer_peer
+        .receive(A, Incarnation(1), &frame, &mut received)
+        .expect("the frame should be dropped without an error");
     let mut unlinked = links(B, 1);
     unlinked.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
     let mut other_shard = Links::new(replica(B), Incarnation(1), CLUSTER, 2, ShardId(1));
     other_shard.on_link_up(process(A, 1, 1));
-    other_shard.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
+    other_shard
+        .receive(A, Incarnation(1), &frame, &mut received)
+        .expect("the frame should be dropped without an error");
 
     assert_eq!(received, []);
     assert_eq!(other_cluster.counters().frames_other_cluster, 1);
@@ -179,7 +187,8 @@ fn frame_with_unknown_format_is_refused() {
     ] {
         assert_eq!(pair.b.receive(A, Incarnation(1), &bytes.into(), &mut received), Err(error));
     }
-    let class = encode_frame(&Frame { class: 3, ..decode_frame(&sample_frame()).expect("a generated frame should decode") });
+    let class =
+        encode_frame(&Frame { class: 3, ..decode_frame(&sample_frame()).expect("a generated frame should decode") });
     pair.b.on_link_up(process(A, 1, 1));
     assert_eq!(pair.b.receive(A, Incarnation(1), &class, &mut received), Err(FrameError::Version));
 }
@@ -260,10 +269,17 @@ fn stalled_peer_is_reported_full_until_queue_drains() {
     while pair.a.full_peers().is_empty() {
         pair.send([data(1, sent, item_bytes)]);
         sent += 1;
-        assert!(sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX, "the peer must be reported full before the queue overflows");
+        assert!(
+            sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX,
+            "the peer must be reported full before the queue overflows"
+        );
     }
     assert_eq!(poll_backpressure(&mut pair.a), (vec![B], false));
-    assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.full_peers()), (vec![], &[B][..]), "no frame may be sent without credit");
+    assert_eq!(
+        (frames(&mut pair.a, Instant(0)), pair.a.full_peers()),
+        (vec![], &[B][..]),
+        "no frame may be sent without credit"
+    );
     pair.a.on_link_down(B, Incarnation(1));
     assert_eq!(frames(&mut pair.a, Instant(0)), []);
     assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "closing the link must drain the peer");

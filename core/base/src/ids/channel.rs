@@ -35,7 +35,7 @@ pub fn check_uid(uid: &str) -> Result<(), &'static str> {
         return Err("a uid must be 1 to 120 bytes and must not contain @, # or &");
     }
     if uid.ends_with(CMD_SUFFIX) || uid == SYSTEM_UID || uid == SYSTEM_DEVICE {
-        return Err("this uid is the server's own; choose another");
+        return Err("this uid is reserved; choose a different one");
     }
     Ok(())
 }

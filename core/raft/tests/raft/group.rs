@@ -1,4 +1,4 @@
-//! Three replicas with a perfect network and instant disks: the shortest way through elections, appends and reads.
+//! Basic tests of elections, appends, reads and membership changes, with a network and disks that have no latency.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -194,11 +194,11 @@ fn entries_compacted_during_log_read_are_not_sent() {
         Output::ReadLog { request, from: 1, .. } if *n == new => Some(*request),
         _ => None,
     });
-    // The mark of the new epoch goes with its entry.
+    // Compacting the entry also removes the marker of the new epoch.
     t.step(new, Input::Compact { upto: 1, keep: 0 });
     t.outputs.clear();
     let entries = Some(vec![Entry { index: 1, epoch, body: Body::Data("m1".into()) }]);
-    t.step(new, Input::LogRead { request: read.expect("the leader reads for the one that was away"), entries });
+    t.step(new, Input::LogRead { request: read.expect("the leader reads its log for the lagging replica"), entries });
     assert!(
         matches!(t.outputs[..], [(_, Output::SnapshotNeeded { to }), ..] if to == replica(lagging)),
         "{:?}",

@@ -1,8 +1,10 @@
-//! Scripts of replicated groups and what they print, reviewed as text (`core/raft/tests/transcripts/`).
+//! Data-driven Raft tests: runs the scripts in `core/raft/tests/transcripts/` and compares their output with the
+//! recorded one.
 //!
-//! A file is a row of blocks: commands, `----`, what they print, an empty line. `UPDATE=1` writes what is printed into the files;
-//! `TRANSCRIPT=s20` runs only those whose name contains it. What a scenario must show stands in `expect` commands, and invariants
-//! are checked after every step: neither can be updated away.
+//! A file is a sequence of blocks. Each block has commands, a `----` line, the expected output and an empty line.
+//! `UPDATE=1` rewrites the recorded output, and `TRANSCRIPT=s20` runs only the files whose name contains `s20`.
+//! `UPDATE=1` cannot hide a failed `expect` command or a violation of the invariants, which are checked after every
+//! step.
 
 use crate::transcript;
 
@@ -18,7 +20,7 @@ fn env_var(name: &str) -> Option<String> {
     std::env::var_os(name).map(|s| s.to_string_lossy().into_owned())
 }
 
-/// `7` or `0..5000`, as the variable says.
+/// Reads a seed (`7`) or a seed range (`0..5000`) from the environment variable `name`.
 fn seeds(name: &str, default: &str) -> Range<u64> {
     let value = env_var(name).unwrap_or_else(|| default.to_owned());
     match value.split_once("..") {
@@ -33,7 +35,7 @@ fn files() -> Vec<PathBuf> {
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.retain(|p| p.file_name().unwrap().to_string_lossy().contains(&filter));
     paths.sort();
-    assert!(!paths.is_empty(), "no transcript is called {filter}");
+    assert!(!paths.is_empty(), "no transcript name contains {filter}");
     paths
 }
 
@@ -55,8 +57,9 @@ fn transcripts_match_recorded_output() {
     assert!(failures.is_empty(), "{failures}");
 }
 
-/// S99: whatever is cut, crashes, stops or is delivered twice, no index changes its content, no proposal has two outcomes, no read is
-/// older than it may be, and afterwards everything is equal. `CHAOS=7` runs seed 7 alone, `CHAOS=0..5000` many.
+/// Scenario S99: under partitions, crashes, pauses and duplicated messages, committed entries never change, no proposal
+/// has two outcomes, no read is stale, and the replicas converge afterwards. `CHAOS=7` or `CHAOS=0..5000` selects the
+/// seeds.
 #[test]
 fn invariants_hold_under_random_faults() {
     let run = |seed: u64| run_elected(seed, None).and_then(|()| run_assigned(seed, None));
@@ -64,7 +67,8 @@ fn invariants_hold_under_random_faults() {
     assert!(failure.is_none(), "{}", failure.unwrap_or_default());
 }
 
-/// What a transcript ends with is where random futures begin: states that no run reaches by chance. `FUTURES=0..500`: as many of each.
+/// Transcripts end in states that random runs are unlikely to reach, so they are good starting points. `FUTURES=0..500`
+/// selects the seeds to run after each transcript.
 #[test]
 fn invariants_hold_under_random_faults_after_each_transcript() {
     let seeds = seeds("FUTURES", "0..12");
@@ -77,7 +81,7 @@ fn invariants_hold_under_random_faults_after_each_transcript() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// S98: one by one, in one batch, in random batches: the same content at the same places of every replica.
+/// Scenario S98: entries proposed one by one, in one batch or in random batches produce the same log on every replica.
 #[test]
 fn batching_does_not_change_log_contents() {
     let words: Vec<String> = (0..60).map(|i| format!("m{i}")).collect();
@@ -103,8 +107,8 @@ fn batching_does_not_change_log_contents() {
     assert!(contents.iter().all(|c| *c == contents[0]));
 }
 
-/// S76, S81, S84 with two hundred groups: while nobody writes nothing is sent and nobody waits; when their leader's node dies each
-/// is writable after one fence and one word to the new leader.
+/// Scenarios S76, S81 and S84 with 200 groups. An idle group sends no messages and has no timers. After its leader
+/// crashes, one fence and one assignment to the new leader make it writable again.
 #[test]
 fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     let mut groups: Vec<World> = (0..200).map(|_| World::default()).collect();
@@ -133,12 +137,13 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     }
 }
 
-/// A bug that none of these tests notices is a gap in them.
+/// A mutant that survives indicates a gap in these tests.
 #[cfg(feature = "mutants")]
 #[test]
 fn transcripts_and_chaos_detect_mutants() {
     use wukong_base::mutants::RaftMutant as M;
-    // Not here: bugs of the slot leader and of the owner (fences, generations, the end of joint, entries read per batch).
+    // The list omits mutants in the slot leader and in the code that drives the group (fences, generations, leaving a
+    // joint config, entries read per batch).
     let mutants = [
         M::VoteSentBeforeDurable,
         M::VoteLost,
@@ -186,10 +191,10 @@ fn transcripts_and_chaos_detect_mutants() {
     };
     let survivors: Vec<M> =
         mutants.into_iter().filter(|m| !detected_by_transcript(*m) && !detected_by_chaos(*m)).collect();
-    assert!(survivors.is_empty(), "{survivors:?}");
+    assert!(survivors.is_empty(), "mutants not detected: {survivors:?}");
 }
 
-/// A panic of the core is noticed as well.
+/// Returns `true` if `run` reports a failure or panics.
 #[cfg(feature = "mutants")]
 fn detects(run: impl FnOnce() -> bool) -> bool {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(true)

@@ -261,7 +261,7 @@ impl PendingPushes {
         }
         let ready: SlotSet = missing_slots.iter().filter(|slot| self.can_send(ctx, *slot, number)).collect();
         ready.iter().for_each(|slot| missing_slots.remove(slot));
-        if ctx.mutant(Mutant::DeferredPushLost) {
+        if ctx.has_mutant(Mutant::DeferredPushLost) {
             missing_slots = SlotSet::default();
         }
         ctx.counters.pushes_deferred += u64::from(!missing_slots.is_empty());
@@ -455,7 +455,7 @@ impl PendingPushes {
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         let now = ctx.now.mono;
-        self.abandon_acks(ctx, |f| f.ack_deadline.is_some_and(|position| position <= now));
+        self.abandon_acks(ctx, |f| f.ack_deadline.is_some_and(|deadline| deadline <= now));
         self.compact(ctx);
     }
 

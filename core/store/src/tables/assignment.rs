@@ -307,7 +307,8 @@ mod tests {
 
     fn new_assignment() -> Assignment {
         let voters = alloc::vec![r(1), r(2), r(3)];
-        reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1) }, 9).expect("Create should apply")
+        reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1) }, 9)
+            .expect("Create should apply")
     }
 
     #[test]
@@ -358,8 +359,8 @@ mod tests {
         let add = AssignCommand::AddLearner { generation: 9, epoch: Epoch(1), learner: r(300) };
         let learners = (4..259).map(r).collect::<Vec<_>>();
         assert_eq!(reduce(Some(&Assignment { learners: learners.clone(), ..new_assignment() }), &add, 10), None);
-        let full =
-            reduce(Some(&Assignment { learners: learners[1..].to_vec(), ..new_assignment() }), &add, 10).expect("one more learner should fit");
+        let full = reduce(Some(&Assignment { learners: learners[1..].to_vec(), ..new_assignment() }), &add, 10)
+            .expect("one more learner should fit");
         assert_eq!(full.learners.len(), REPLICAS_MAX);
         let last = Assignment { config_version: u64::MAX, ..new_assignment() };
         assert_eq!(reduce(Some(&last), &add, 10), None);

@@ -520,11 +520,19 @@ mod tests {
         };
         assert!(read(&[0]).is_ok() && read(&[1]).is_ok());
         assert_eq!(read(&[2]), Err(CorruptRow));
-        assert_eq!(Command::from_entry(&entry_with_tail(&create(2), 0, &[0])), Err(CorruptRow), "trailing bytes must be rejected");
+        assert_eq!(
+            Command::from_entry(&entry_with_tail(&create(2), 0, &[0])),
+            Err(CorruptRow),
+            "trailing bytes must be rejected"
+        );
         let system = |n| Command::Lists(ListCommand::System { uids: vec![Text::EMPTY; n], add: true });
         assert!(Command::from_entry(&system(limits::READ_SET_MAX).to_entry(Epoch(7))).is_ok());
         let oversized = system(limits::READ_SET_MAX + 1).to_entry(Epoch(7));
-        assert_eq!(Command::from_entry(&oversized), Err(CorruptRow), "a command with more than READ_SET_MAX keys must be rejected");
+        assert_eq!(
+            Command::from_entry(&oversized),
+            Err(CorruptRow),
+            "a command with more than READ_SET_MAX keys must be rejected"
+        );
     }
 
     #[test]

@@ -162,7 +162,10 @@ impl EventCommand {
                 }
                 out.extend_from_slice(&e.occurred_at.to_be_bytes());
                 e.change.put(out);
-                assert!(e.snapshots.len() <= usize::from(u8::MAX), "too many lane snapshots for one command (maximum 255)");
+                assert!(
+                    e.snapshots.len() <= usize::from(u8::MAX),
+                    "too many lane snapshots for one command (maximum 255)"
+                );
                 out.push(e.snapshots.len() as u8);
                 for (lane, snapshot) in &e.snapshots {
                     put_text(out, lane);
@@ -428,7 +431,8 @@ mod tests {
             );
         }
         assert_eq!(apply(&mut m, &event("more", "1", LaneChange::RecordOnly)).0, EventResult::Full);
-        let text = alloc::string::String::from_utf8(vec![b'x'; limits::EVENT_SNAPSHOT_BYTES_MAX]).expect("ASCII is valid UTF-8");
+        let text = alloc::string::String::from_utf8(vec![b'x'; limits::EVENT_SNAPSHOT_BYTES_MAX])
+            .expect("ASCII is valid UTF-8");
         assert_eq!(apply(&mut m, &end("0", "2", Some(&text))).0, EventResult::Full);
         assert_eq!(
             apply(&mut m, &event(FINISH_LANE, "f", LaneChange::Finish)).0,

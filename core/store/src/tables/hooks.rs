@@ -401,18 +401,18 @@ impl HookApplier {
 
     fn apply_change(
         &mut self,
-        apply_change: &HookChange,
+        change: &HookChange,
         task: Option<KeyedRow>,
         other: Option<KeyedRow>,
     ) -> Result<(), CorruptRow> {
-        match (apply_change, task, other) {
+        match (change, task, other) {
             (HookChange::Enqueue { task, last }, extendable, Some(cursor)) => {
                 self.enqueue(task, *last, extendable, cursor)?
             }
             (HookChange::Replay(task), ..) => self.add(task.clone()),
             (HookChange::MarkDelivered { up_to, .. } | HookChange::MoveToDeadLetter { up_to, .. }, Some(read), _) => {
                 let Some(task) = read.decode::<HookTask>()? else { return Ok(()) };
-                if let HookChange::MoveToDeadLetter { cause, at_ms, error, .. } = apply_change
+                if let HookChange::MoveToDeadLetter { cause, at_ms, error, .. } = change
                     && let Some(task) = task.clone().slice(0, *up_to)
                 {
                     let id = DeadLetterId { slot: self.slot, index: self.index, part: self.next_part() };

@@ -490,7 +490,10 @@ mod tests {
 
         fn members(&self) -> Vec<Text> {
             let (from, to) = keys::list_range(SLOT, &group(), ListKind::Members, self.record().lists[0].generation, "");
-            self.0.range(from..to).map(|(k, _)| keys::parse_list_entry(k, &group()).expect("the key should contain a uid")).collect()
+            self.0
+                .range(from..to)
+                .map(|(k, _)| keys::parse_list_entry(k, &group()).expect("the key should contain a uid"))
+                .collect()
         }
     }
 
@@ -522,8 +525,8 @@ mod tests {
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec![], 0));
         // Purging the replaced lists removes all of their rows.
         for generation in [5, 6] {
-            let obsolete =
-                ObsoleteList::decode(&rows.0[&keys::obsolete_list(SLOT, generation)]).expect("the replaced list should be marked obsolete");
+            let obsolete = ObsoleteList::decode(&rows.0[&keys::obsolete_list(SLOT, generation)])
+                .expect("the replaced list should be marked obsolete");
             let uids = ["a", "b", "c", "d"].map(Text::from).to_vec();
             rows.apply(10, &ListCommand::PurgeObsolete { generation, obsolete, uids, last: true });
         }
@@ -537,7 +540,8 @@ mod tests {
     fn member_changes_stay_in_outbox_until_completed() {
         let mut rows = Rows::default();
         rows.edit(5, edit(ListOp::Add, 0, &["a"]));
-        let outbox_entry = OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 5)]).expect("the outbox entry should decode");
+        let outbox_entry =
+            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 5)]).expect("the outbox entry should decode");
         assert_eq!(
             (outbox_entry.uids, outbox_entry.membership_change.live, outbox_entry.membership_change.last_seq),
             (vec!["a".into()], true, 4)

@@ -335,7 +335,14 @@ pub const TABLES: &[Table] = &[
         reencode_snapshot_row,
     ),
     slot_table(Raft, table::HEAD, "channels", "channel", "ChannelHead", reencode_row::<ChannelHead>),
-    slot_table(Raft, table::DIRTY, "dirty channels", "channel", "empty: the channel is *dirty*, so its head row may be behind its log", reencode_empty),
+    slot_table(
+        Raft,
+        table::DIRTY,
+        "dirty channels",
+        "channel",
+        "empty: the channel is *dirty*, so its head row may be behind its log",
+        reencode_empty,
+    ),
     slot_table(
         Raft,
         table::OBSOLETE_LOG,

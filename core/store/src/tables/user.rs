@@ -298,12 +298,16 @@ mod tests {
         assert_eq!(reduce_membership(Some(m.clone()), 5, live(9), 2), None);
         let again = reduce_membership(Some(m.clone()), 6, live(9), 2).expect("a newer version should apply");
         assert_eq!(again.read_seq, 7, "adding an existing member must not mark messages as read");
-        let readded =
-            reduce_membership(Some(m.clone()), 6, MembershipChange { newly_added: true, ..live(9) }, 2).expect("a newer version should apply");
+        let readded = reduce_membership(Some(m.clone()), 6, MembershipChange { newly_added: true, ..live(9) }, 2)
+            .expect("a newer version should apply");
         assert_eq!(readded.read_seq, 9, "a newly added member starts at the channel's last seq");
         let removed = reduce_membership(Some(m), 8, ended, 3).expect("the membership should end");
         assert!(!removed.live);
-        assert_eq!(reduce_membership(Some(removed.clone()), 7, live(9), 4), None, "a delayed older change must be ignored");
+        assert_eq!(
+            reduce_membership(Some(removed.clone()), 7, live(9), 4),
+            None,
+            "a delayed older change must be ignored"
+        );
         let rejoined = reduce_membership(Some(removed), 9, live(20), 5).expect("the user should rejoin");
         assert_eq!((rejoined.live, rejoined.join_seq, rejoined.read_seq), (true, 1, 20));
         assert!(!reduce_membership(None, 4, ended, 1).expect("an ended row should be created").live);
@@ -347,7 +351,11 @@ mod tests {
                 UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms: 1, uids };
             let written =
                 apply(&command, &[Some(left), cursor.map(|acked_seq| CommandCursor { acked_seq }.to_bytes())]);
-            written.get(1).cloned().flatten().map(|r| CommandCursor::decode(&r).expect("the cursor should decode").acked_seq)
+            written
+                .get(1)
+                .cloned()
+                .flatten()
+                .map(|r| CommandCursor::decode(&r).expect("the cursor should decode").acked_seq)
         };
         assert_eq!(
             cursor_after_join(None),

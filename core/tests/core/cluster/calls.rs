@@ -1,4 +1,4 @@
-//! Calls are handed to any node, and are answered once, whatever becomes of the leader of their slot.
+//! Tests that any node accepts an API call and responds exactly once, even if the slot leader fails.
 
 use super::{Cluster, TICK, set_mutant};
 use crate::support::SECOND;
@@ -35,7 +35,7 @@ fn is_stored(response: &ApiResponse) -> bool {
     matches!(response, ApiResponse::Sent(sent) if sent.reason == ReasonCode::SUCCESS)
 }
 
-/// To the first shard, whatever its home is.
+/// Starts a call on shard 0 of node `n`, regardless of which shard leads the call's slot.
 fn start_call(c: &mut Cluster, n: usize, request: ApiRequest) {
     c.node(n).feed_and_run(0, Input::Call { call: CallId(1), request });
 }
@@ -61,7 +61,7 @@ fn sum_counter(c: &Cluster, select: fn(&Counters) -> u64) -> u64 {
     c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()).map(|s| select(s.view().counters())).sum()
 }
 
-/// Three nodes with one slot: its leader, and another node.
+/// Starts three nodes with one slot. Returns (cluster, leader, follower).
 fn cluster_with_leader(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
     let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
     c.advance(5 * SECOND);
@@ -80,7 +80,11 @@ fn new_member_conversation_is_readable_on_any_node_with_one_forward() {
         let channels = call(&mut c, n, ApiRequest::ConversationChannels { uid: uid.clone() });
         assert_eq!(channels, ApiResponse::Channels(vec![team_channel()]), "{uid} at node {n}");
     }
-    assert_eq!(sum_counter(&c, |n| n.calls_forwarded) - before, 60, "two of three nodes do not lead");
+    assert_eq!(
+        sum_counter(&c, |n| n.calls_forwarded) - before,
+        60,
+        "each call must be forwarded once by the two nodes that do not lead its slot"
+    );
     assert_eq!(call(&mut c, 2, ApiRequest::OnlineStatus { uids }), ApiResponse::Online(Vec::new()));
     assert_eq!(sum_counter(&c, |n| n.leader_requests_retried), 0);
     for shard in c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()) {
@@ -135,7 +139,7 @@ fn command_to_subscriber_list_is_stored_once_across_failover() {
         wait: true,
         ..SendRequest::default()
     };
-    // It is stored, and the answer dies with the leader.
+    // The command is stored, but the response is lost when the leader crashes.
     c.delayed.insert((leader, follower));
     start_call(&mut c, follower, ApiRequest::Send(Box::new(command)));
     c.advance(SECOND / 2);
@@ -154,7 +158,7 @@ fn stalled_former_leader_does_not_serve_stale_reads() {
 
 fn check_read_at_former_leader(mutant: Option<Mutant>) {
     let (mut c, leader, follower) = cluster_with_leader(mutant);
-    // Its clock stands still with it, so it wakes in the belief that it leads.
+    // Removing the node also stops its clock, so it still considers itself the leader when it resumes.
     c.freeze(leader);
     let stalled_node = c.nodes[leader].take();
     c.advance(5 * SECOND);

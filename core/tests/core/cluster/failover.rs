@@ -1,4 +1,6 @@
-//! A leader dies: how soon its slots, channels and users are served again. Times are simulated; frames and syncs take none.
+//! Tests how quickly slots, channels and users are served again after their leader crashes.
+//!
+//! All times are simulated. Frames and disk syncs take no time.
 
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK, replica, set_mutant};
@@ -11,6 +13,7 @@ use wukong_core::mutants::Mutant;
 use wukong_core::store::{Family, keys};
 use wukong_proto::{Frame, ReasonCode};
 
+/// One millisecond in nanoseconds.
 pub const MS: u64 = SECOND / 1_000;
 pub const OK: ReasonCode = ReasonCode::SUCCESS;
 
@@ -59,6 +62,7 @@ fn one_broken_link_does_not_depose_leader() {
     assert_eq!(slot_leader(&c, SlotId(0)), Some(0));
 }
 
+/// Reports all links of the leader (node 0) as reset and reconnects them 250 ms later. Returns the resulting leader.
 fn leader_after_resets(mutant: Option<Mutant>) -> Option<usize> {
     let mut c = three_node_cluster(1, 1, mutant);
     c.freeze(0);
@@ -80,7 +84,7 @@ fn link_reset_does_not_start_election() {
 fn slot_fails_over_when_leader_replica_is_corrupt() {
     let mut c = three_node_cluster(1, 1, None);
     let row = keys::record(SlotId(0), &ChannelKey { id: "u".into(), kind: 1 });
-    c.node(0).disk.0.insert((Family::Meta, row.to_vec()), b"damaged".to_vec());
+    c.node(0).disk.0.insert((Family::Meta, row.to_vec()), b"corrupt".to_vec());
     c.node(0).feed_and_run(0, set_token_call("u"));
     c.advance(TICK);
     assert_eq!(c.node(1).shards[0].as_ref().unwrap().view().routes().get(SlotId(0)).leader, ShardAddr::NONE);
@@ -88,7 +92,8 @@ fn slot_fails_over_when_leader_replica_is_corrupt() {
     assert_eq!(wait_until(&mut c, |c| c.node(1).responses.pop()), ApiResponse::Done);
 }
 
-/// Entries of the slot until a SEND to one of 60 dirty channels is acknowledged.
+/// Crashes the leader of 60 dirty channels. Returns the number of slot entries written until a SEND to one of the
+/// channels is acknowledged.
 fn slot_entries_before_ack(mutant: Option<Mutant>) -> u64 {
     let mut c = three_node_cluster(1, 1, mutant);
     c.log_in(1, 1, "alice");
@@ -107,7 +112,8 @@ fn channel_with_pending_send_is_elected_before_dirty_channels() {
     assert!(slot_entries_before_ack(None) < 10);
 }
 
-/// How many of nine acknowledged messages their readers get within two seconds, when the node that leads next has none of them.
+/// Crashes the leader after it acknowledged nine messages that the next leader has not received. Returns how many of
+/// them reach their recipients within two seconds.
 fn pushes_by_lagging_new_leader(mutant: Option<Mutant>) -> usize {
     let mut c = Cluster::with_config(3, 1, |config| {
         config.page_sizes.dirty = 2;
@@ -163,18 +169,21 @@ fn failover_mutants_cause_extra_elections() {
     assert!(slot_entries_before_ack(Some(Mutant::DirtyActivationUnthrottled)) >= 120);
 }
 
-/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core loaded_node -- --nocapture` prints the figures of a large node.
+/// To print the results for a large node:
+/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core loaded_node -- --nocapture`
 #[test]
 #[allow(clippy::disallowed_methods, clippy::disallowed_macros)]
 fn loaded_node_fails_over_quickly() {
-    let users: usize = std::env::var("FAILOVER_CONNECTIONS").map_or(200, |n| n.parse().expect("a number"));
+    let users: usize = std::env::var("FAILOVER_CONNECTIONS")
+        .map_or(200, |n| n.parse().expect("FAILOVER_CONNECTIONS must be a number"));
     let mut c = Cluster::with_config(3, 1, |config| config.slots = 64);
     c.advance(2 * SECOND);
     let uid = |i: usize| format!("u{i}");
-    // Somebody with whom this user has a channel that the dying node leads.
+    // Finds a partner for user `i` such that node 0, which will crash, leads their channel.
     let partner = |i| (0..).map(|k| format!("p{i}-{k}")).find(|p| slot_of(compose(&uid(i), p), 64).0.is_multiple_of(3));
     let partners: Vec<String> = (0..users / 4).filter_map(partner).collect();
-    // All log in at once, and then write. Milliseconds until all are registered, and until each ack.
+    // Logs all users in at once, then sends one message to each partner. Returns the time until all users are
+    // registered and the time until each ack, in milliseconds.
     let login_storm = |c: &mut Cluster, node_for_user: fn(usize) -> usize, seq: u64| {
         let (started, mut ack_times_ms) = (c.time, Vec::new());
         for i in 0..users {
@@ -208,8 +217,11 @@ fn loaded_node_fails_over_quickly() {
     c.advance(3 * SECOND);
     let (channels, entries) = (ack_times_ms.len(), sum_counter(&c, |counters| counters.slot_entries) - before);
     let (median_ms, max_ms) = (ack_times_ms[channels / 2], ack_times_ms[channels - 1]);
-    println!("{users} users were registered again after {registered_ms} ms; {entries} entries of slots were written");
-    println!("of {channels} channels half had taken a message after {median_ms} ms, and all after {max_ms} ms");
+    println!("{users} users registered again after {registered_ms} ms; {entries} slot entries written");
+    println!("first ack on {channels} channels: median {median_ms} ms, max {max_ms} ms");
     assert!(median_ms <= 200 && max_ms <= 1_000);
-    assert!(entries <= 2 * channels as u64 + 2 * 64, "two for a channel, and the rolls of the slots");
+    assert!(
+        entries <= 2 * channels as u64 + 2 * 64,
+        "expected at most two entries per channel, plus the presence watermarks of the slots"
+    );
 }

@@ -1,4 +1,5 @@
-//! What a slot has begun comes to its end under the same leader, although a step of it was late or refused.
+//! Tests that a slot's background work (snapshots, outbox entries, list sweeps) finishes under the same leader even if
+//! one of its steps is delayed or rejected.
 
 use super::failover::{MS, set_token_call};
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster};
@@ -10,7 +11,8 @@ use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
 use wukong_core::limits;
 use wukong_core::store::lists::ListKind;
 
-/// A follower is behind the log, and the leader waits for its disk to make a snapshot. Gives the cluster, leader and follower.
+/// Starts a cluster in which a follower needs a snapshot, and holds the leader's loads so that the snapshot cannot be
+/// read. Returns (cluster, leader, follower).
 fn cluster_with_pending_snapshot() -> (Cluster, usize, usize) {
     let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
     let leader = c.wait_for_leader();
@@ -43,12 +45,13 @@ pub fn write_entries(c: &mut Cluster, leader: usize, entries: u64) {
     }
 }
 
-/// Begun and restored.
+/// Returns the number of snapshots as (started, restored).
 fn snapshot_counts(c: &Cluster) -> (u64, u64) {
     (sum_counter(c, |counters| counters.snapshots_started), sum_counter(c, |counters| counters.snapshots_restored))
 }
 
-/// The leader writes so many entries while a follower puts the rows of a snapshot in place. Gives the two with their cluster.
+/// Writes `entries` entries on the leader while a follower is restoring a snapshot. Returns (cluster, leader,
+/// follower).
 fn cluster_after_slow_restore(entries: u64) -> (Cluster, usize, usize) {
     let (mut c, leader, follower) = cluster_with_pending_snapshot();
     (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
@@ -67,7 +70,7 @@ fn leader_retains_bounded_log_for_follower_restoring_snapshot() {
     let (mut c, leader, follower) = cluster_after_slow_restore(retained_entries / 2);
     assert_eq!(snapshot_counts(&c), (1, 1));
 
-    // It has caught up: no more is kept for it than for anybody.
+    // The follower has caught up, so the leader no longer retains extra entries for it.
     write_entries(&mut c, leader, 5);
     c.crash(follower);
     write_entries(&mut c, leader, retained_entries / 2);
@@ -89,6 +92,7 @@ fn follower_gets_channels_quiesced_during_snapshot_restore() {
     assert_eq!((snapshot_counts(&c).1, c.log_rows(follower).len()), (1, 1));
 }
 
+/// Returns whether node 0 has any row of `table` in the `Meta` column family.
 pub fn has_rows(c: &mut Cluster, table: u8) -> bool {
     c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&table))
 }
@@ -100,7 +104,7 @@ fn outbox_entry_completed_during_failed_transfer_is_removed() {
     let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
     (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
     call(&mut c, 1, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
-    // One commit after the other, until only Ann's row waits for its own.
+    // Let the commits through one at a time, until only Ann's membership row is uncommitted.
     for _ in 0..10 {
         c.advance(TICK);
         if !has_rows(&mut c, keys::table::OUTBOX) {
@@ -125,9 +129,9 @@ fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
         c.node(node_index).feed_and_run(0, Input::Call { call: CallId(1), request });
         c.advance(1_500 * MS);
     };
-    // The member's slot stops at every node, so questions to it wait until their time is over. Node 0 leads the slots 0 and 3.
+    // Stop the member's slot (slot 1) on every node, so that requests to it time out. Node 0 leads slots 0 and 3.
     let row = keys::record(SlotId(1), &ChannelKey { id: key_in_slot(1).into(), kind: 1 });
-    (0..3).for_each(|n| drop(c.node(n).disk.0.insert((Family::Meta, row.to_vec()), b"damaged".to_vec())));
+    (0..3).for_each(|n| drop(c.node(n).disk.0.insert((Family::Meta, row.to_vec()), b"corrupt".to_vec())));
     for _ in 0..2 {
         c.node(0).feed_and_run(0, set_token_call(&key_in_slot(1)));
         c.advance(12 * SECOND);
@@ -153,7 +157,8 @@ fn obsolete_list_sweep_resumes_after_failed_transfer() {
     }
 }
 
-/// Who leads in the end, and whether the list is still there.
+/// Starts a transfer that fails during a list sweep, and delays the sweep's next page by `page_delay` nanoseconds.
+/// Returns the final leader and whether the obsolete list still exists.
 fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);
     c.advance(2 * SECOND);
@@ -164,7 +169,8 @@ fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     c.delayed.insert((0, 2));
     c.node(1).hold_writes = true;
     call(&mut c, 1, change(ListChange::Set(Vec::new())));
-    // One commit after the other, until the old list has begun to go. Its next page is read while the transfer begins.
+    // Let the commits through one at a time, until the sweep of the old list has started. The transfer then starts
+    // while the next page is being read.
     while !has_rows(&mut c, keys::table::OBSOLETE_LIST) {
         c.advance(TICK);
         c.node(1).release_writes();

@@ -1,4 +1,4 @@
-//! Callers and peers say what is well-formed and makes no sense. No shard panics, and the service goes on.
+//! Tests that well-formed but invalid input from API callers and peers neither panics a shard nor interrupts service.
 
 use super::leases::wait_until;
 use super::{Cluster, TICK, replica};
@@ -30,7 +30,7 @@ use wukong_proto::{ReasonCode, Text};
 const UNKNOWN_SLOT: SlotId = SlotId(u16::MAX);
 const UNKNOWN_CHANNEL: ChannelRef = ChannelRef { index: 1 << 30, activation: 7 };
 
-/// More than a key can hold.
+/// Returns a string that is too long for a storage key.
 fn oversized_text() -> Text {
     "x".repeat(70_000).as_str().into()
 }
@@ -43,7 +43,7 @@ fn addr(n: usize) -> ShardAddr {
     ShardAddr::new(replica(n).node, Incarnation(1), ShardId(0))
 }
 
-/// Alice has written to bob at the leader.
+/// Starts a cluster in which Alice has sent Bob one message on the leader. Returns (cluster, leader).
 fn cluster_with_chat() -> (Cluster, usize) {
     let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
@@ -83,7 +83,7 @@ fn oversized_ids_in_api_requests_are_rejected() {
     assert_eq!(c.link_count, link_count);
 }
 
-/// The test speaks to the leader in the place of a node that died.
+/// Sends shard messages to the leader in the name of a crashed node.
 struct FakePeer {
     cluster: Cluster,
     leader: usize,
@@ -107,6 +107,7 @@ impl FakePeer {
         }
     }
 
+    /// Replaces the link to the leader with a new one.
     fn relink(&mut self) {
         self.cluster.link_down(self.leader, self.node_index);
         self.cluster.link_count += 1;
@@ -128,18 +129,19 @@ impl FakePeer {
         self.links.send(addr(self.leader), msg);
         self.links.flush(Instant(self.cluster.time), &mut out);
         for output in out {
-            let Output::Frame { frame, .. } = output else { panic!("a reset") };
+            let Output::Frame { frame, .. } = output else { panic!("unexpected link reset") };
             let input = Input::PeerFrame { node: replica(self.node_index).node, incarnation: Incarnation(1), frame };
             self.cluster.node(self.leader).feed_and_run(0, input);
         }
     }
 
-    /// Each is said on a link of its own, which it ends or not.
+    /// Sends each message on a new link and asserts that the leader resets the link if and only if `resets_link` is
+    /// true. Then checks that the leader still serves clients.
     fn assert_each_handled(mut self, msgs: Vec<ShardMsg>, resets_link: bool) {
         for (n, msg) in msgs.into_iter().enumerate() {
             self.relink();
             self.send_msg(msg);
-            assert_eq!(!self.cluster.node(self.leader).link_resets.is_empty(), resets_link, "mail {n}");
+            assert_eq!(!self.cluster.node(self.leader).link_resets.is_empty(), resets_link, "message {n}");
             self.cluster.advance(10 * TICK);
         }
         self.cluster.log_in(self.leader, 2, "carol");
@@ -299,7 +301,7 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
             channels: vec![(max, person_channel()); 5_000],
         }),
         peer.channel_send(|_| {}),
-        peer.channel_send(|event| event.from_uid = "nobody of the two".into()),
+        peer.channel_send(|event| event.from_uid = "not a participant".into()),
         peer.channel_send(|event| event.channel = Some(ChannelKey { id: "no pair".into(), kind: 1 })),
         peer.channel_send(|event| event.channel = Some(ChannelKey::default())),
         peer.read_request(ReadKind::Window { start: max, end: max, limit: max, pull_up: false, bytes: u32::MAX }),

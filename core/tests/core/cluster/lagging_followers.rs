@@ -1,4 +1,5 @@
-//! A follower that was away, is slow or is short of space brings down neither itself nor its leaders, and gets everything later.
+//! Tests that a follower that was offline, is slow or is low on disk space overloads neither itself nor its leaders,
+//! and catches up later.
 
 use super::failover::{MS, OK};
 use super::leases::{call_all, sum_counter, three_node_cluster, wait_until};
@@ -32,12 +33,13 @@ fn concurrent_log_reads_for_returning_node_are_limited() {
     c.advance(2 * SECOND);
     c.log_in(0, 1, "alice");
     c.partition(0, 2);
-    // More than a leader keeps in memory.
+    // These messages exceed the leader's in-memory tail, so it has to read them from disk.
     (0..14).for_each(|i| send_sized(&mut c, &format!("u{}", i / 2), i, limits::CHANNEL_TAIL_BYTES));
     c.node(0).hold_loads = true;
     c.heal();
     c.advance(100 * MS);
     let reads = c.node(0).shards[0].as_ref().unwrap().view().in_flight();
+    // The counters are the active and the queued log reads, in that order.
     let reads: Vec<usize> = reads.iter().filter(|(name, _)| name.ends_with("for followers")).map(|(_, n)| *n).collect();
     assert_eq!(reads, [2, 5]);
     c.node(0).hold_loads = false;
@@ -64,7 +66,7 @@ fn send_sized(c: &mut Cluster, to: &str, msg_no: usize, bytes: usize) {
 
 #[test]
 fn follower_with_stalled_disk_defers_entries_over_write_queue_limit() {
-    // A shard's part of what may wait is 16 MiB.
+    // With 16 shards, each shard's share of `WRITE_QUEUE_BYTES_MAX` is 16 MiB.
     let mut c = three_node_cluster(1, 16, None);
     c.log_in(0, 1, "alice");
     (0..40).for_each(|i| send_sized(&mut c, &format!("u{i}"), 0, 1));
@@ -80,7 +82,7 @@ fn follower_with_stalled_disk_defers_entries_over_write_queue_limit() {
 
 #[test]
 fn follower_low_on_disk_space_defers_entries_until_space_is_free() {
-    // A shard's part is 2 MiB.
+    // With 16 shards, each shard's share of `LOW_SPACE_ENTRIES_BYTES` is 2 MiB.
     let mut c = three_node_cluster(1, 16, None);
     c.log_in(0, 1, "alice");
     c.feed_all_shards(2, &Input::DiskSpace { low: true });
@@ -93,7 +95,7 @@ fn follower_low_on_disk_space_defers_entries_until_space_is_free() {
 
 #[test]
 fn uncommitted_leader_writes_do_not_block_followers_on_same_shard() {
-    // Slots 0 and 16 lie in one shard, and are led by the nodes 0 and 1.
+    // Slots 0 and 16 are on the same shard. Node 0 leads slot 0, and node 1 leads slot 16.
     let mut c = three_node_cluster(17, 16, None);
     let uids_in_slot =
         |slot| (0..).map(|n| format!("u{n}")).filter(move |to| slot_of(compose("alice", to), 17) == SlotId(slot));
@@ -105,7 +107,7 @@ fn uncommitted_leader_writes_do_not_block_followers_on_same_shard() {
     own.iter().chain([&other]).for_each(|to| send(&mut c, 0, to, 1));
     (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
     own.iter().cycle().take(56).for_each(|to| send(&mut c, 0, to, 500_000));
-    assert!(sum_counter(&c, |counters| counters.disk_refusals) > 0, "node 0 has more than may wait");
+    assert!(sum_counter(&c, |counters| counters.disk_refusals) > 0, "node 0 must exceed its write queue limit");
     send(&mut c, 1, &other, 1);
     assert_eq!((c.log_rows(0).len(), sum_counter(&c, |counters| counters.entries_deferred)), (9 + 8 + 1, 0));
 }
@@ -123,11 +125,14 @@ fn unresponsive_follower_is_sent_little_data() {
     assert!(c.bytes_sent - before < 20_000, "{} bytes", c.bytes_sent - before);
 }
 
-/// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`: from 21,000 on, their calls once broke each new link.
+/// Regression test: with 21,000 or more channels, their peer-up notifications used to break every new link. To run at
+/// that size:
+/// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`
 #[test]
 #[allow(clippy::disallowed_methods)]
 fn node_that_missed_many_channels_catches_up_without_link_reset() {
-    let channels: usize = std::env::var("FAILOVER_CHANNELS").map_or(600, |n| n.parse().expect("a number"));
+    let channels: usize =
+        std::env::var("FAILOVER_CHANNELS").map_or(600, |n| n.parse().expect("FAILOVER_CHANNELS must be a number"));
     let mut c = three_node_cluster(1, 1, None);
     c.partition(0, 2);
     let messages: Vec<_> = (0..channels).map(|i| send_request(&format!("u{i}"), 1)).collect();

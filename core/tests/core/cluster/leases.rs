@@ -1,4 +1,5 @@
-//! A change that was answered governs what is sent afterwards, also at a node that could not be told (semantics 4.6.9).
+//! Tests that an acknowledged permission change applies to all later SENDs, even on a node that did not receive the
+//! cache invalidation (semantics 4.6.9). Also defines helpers that the other cluster tests share.
 
 use super::{Cluster, TICK, replica};
 use crate::support::{SECOND, group_send, transient_send};
@@ -12,7 +13,7 @@ use wukong_core::mutants::Mutant;
 use wukong_core::store::lists::ListKind;
 use wukong_proto::ReasonCode;
 
-/// Three nodes that have elected their leaders long ago.
+/// Starts three nodes and runs them for 7 s, so that all elections are over.
 pub fn three_node_cluster(slots: u16, shards: u8, mutant: Option<Mutant>) -> Cluster {
     assert!(cfg!(feature = "mutants") || mutant.is_none());
     let mut c = Cluster::with_config(3, shards, |config| {
@@ -31,12 +32,12 @@ pub fn slot_leader(c: &Cluster, slot: SlotId) -> Option<usize> {
     (0..c.nodes.len()).find(|n| shards(*n).any(|shard| shard.view().leads_slot(slot) == Some(true)))
 }
 
-/// Over all shards that run.
+/// Sums the selected counter over all running shards.
 pub fn sum_counter(c: &Cluster, select: fn(&Counters) -> u64) -> u64 {
     c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()).map(|s| select(s.view().counters())).sum()
 }
 
-/// Time passes until there is something.
+/// Advances time until `poll` returns a value. Panics after 12 s of simulated time.
 pub fn wait_until<T>(c: &mut Cluster, mut poll: impl FnMut(&mut Cluster) -> Option<T>) -> T {
     for _ in 0..12 * SECOND / TICK {
         c.run_until_idle();
@@ -45,10 +46,10 @@ pub fn wait_until<T>(c: &mut Cluster, mut poll: impl FnMut(&mut Cluster) -> Opti
         }
         c.advance(TICK);
     }
-    panic!("nothing within twelve seconds");
+    panic!("condition not met within 12 s of simulated time");
 }
 
-/// All at once; the answers in any order.
+/// Starts all calls at once and waits for their responses, which are returned in completion order.
 pub fn call_all(c: &mut Cluster, node_index: usize, requests: Vec<ApiRequest>) -> Vec<ApiResponse> {
     let request_count = requests.len();
     for (number, request) in (1..).zip(requests) {
@@ -63,27 +64,32 @@ fn apply_change(c: &mut Cluster, node_index: usize, request: ApiRequest) {
     assert_eq!(call_all(c, node_index, vec![request]), [ApiResponse::Done]);
 }
 
-/// Alice writes to Bob on connection 1 of `holder`, which leads her slot and that of their channel; `source` leads Bob's.
+/// A cluster in which Alice sends to Bob on connection 1 of the node `lease_holder`.
 struct ChatFixture {
     cluster: Cluster,
+    /// The node that leads Alice's slot and the slot of the channel between Alice and Bob.
     lease_holder: usize,
+    /// The node that leads Bob's slot.
     lease_grantor: usize,
     alice: String,
     bob: String,
 }
 
 impl ChatFixture {
-    /// With one slot both nodes are the same. Everything is known and leased at the holder.
+    /// Sends a first message, so that the holder has cached the permissions and holds the leases. With one slot, the
+    /// holder and the grantor are the same node.
     fn new(slots: u16, shards: u8, mutant: Option<Mutant>) -> Self {
         let mut cluster = three_node_cluster(slots, shards, mutant);
-        let leader_of = |key: &str| slot_leader(&cluster, slot_of(key, slots)).expect("a leader");
-        let lease_grantor = slot_leader(&cluster, SlotId(0)).expect("a leader");
+        let leader_of = |key: &str| slot_leader(&cluster, slot_of(key, slots)).expect("the slot must have a leader");
+        let lease_grantor = slot_leader(&cluster, SlotId(0)).expect("the slot must have a leader");
         let candidates = |prefix: &'static str| (0..1_000).map(move |i| format!("{prefix}{i}"));
-        let bob = candidates("bob").find(|bob| leader_of(bob) == lease_grantor).expect("a user of that node");
+        let bob = candidates("bob")
+            .find(|bob| leader_of(bob) == lease_grantor)
+            .expect("the grantor must lead the slot of some candidate");
         let is_suitable = |alice: &String| {
             (slots == 1 || leader_of(alice) != lease_grantor) && leader_of(alice) == leader_of(&compose(alice, &bob))
         };
-        let alice = candidates("alice").find(is_suitable).expect("two nodes that lead slots");
+        let alice = candidates("alice").find(is_suitable).expect("at least two nodes must lead slots");
         let lease_holder = leader_of(&alice);
         cluster.node(lease_holder).connect(0, 1, &alice, "dev");
         wait_until(&mut cluster, |c| c.node(lease_holder).take_frames(1).pop());
@@ -91,7 +97,7 @@ impl ChatFixture {
         Self { cluster, lease_holder, lease_grantor, alice, bob }
     }
 
-    /// A message that is not stored, so nothing but the verdict stands between it and its answer.
+    /// Sends a transient message. It is not stored, so its ack depends only on the permission check.
     fn send_transient(&mut self) {
         self.cluster.node(self.lease_holder).send_bytes(1, &transient_send(&self.bob, "again"));
     }
@@ -120,14 +126,14 @@ impl ChatFixture {
         apply_change(&mut self.cluster, self.lease_grantor, ApiRequest::ChangeSystemUids { uids, add });
     }
 
-    /// Nothing passes between the two, and neither is told. Each keeps its majority.
+    /// Drops all frames between the holder and the grantor without notifying either. Both still reach a majority.
     fn stall_link(&mut self) {
         self.cluster
             .partitions
             .insert((self.lease_holder.min(self.lease_grantor), self.lease_holder.max(self.lease_grantor)));
     }
 
-    /// Alice writes during the stall, and then the link is made anew.
+    /// Sends a message while the link is stalled, then reconnects the link. Returns the reason code of the ack.
     fn send_during_stall(&mut self) -> ReasonCode {
         self.send_transient();
         self.cluster.run_until_idle();
@@ -148,7 +154,7 @@ fn take_peer_frames(c: &mut Cluster, from: usize, to: usize) -> Vec<Bytes> {
 fn deliver_peer_frames(c: &mut Cluster, from: usize, to: usize, frames: Vec<Bytes>) {
     let (node, incarnation) = (replica(from).node, Incarnation(c.incarnations[from]));
     for frame in frames {
-        let shard = wukong_proto::peer::frame_shard(&frame).expect("a header");
+        let shard = wukong_proto::peer::frame_shard(&frame).expect("the frame must have a header");
         c.node(to).feed_and_run(usize::from(shard), Input::PeerFrame { node, incarnation, frame });
     }
 }
@@ -175,11 +181,12 @@ fn ack_after_block_with_late_lease(mutant: Option<Mutant>) -> ReasonCode {
     chat.send_during_stall()
 }
 
-/// The leader of everything stands still, is replaced, and finds a message in its socket before it looks at its timers.
+/// Pauses the only leader until it is replaced, and blocks Alice on the new leader. The old leader then resumes and
+/// handles a SEND before its timers. Returns the reason code of the ack, if one arrives.
 fn ack_after_block_by_new_leader(mutant: Option<Mutant>) -> Option<ReasonCode> {
     let mut chat = ChatFixture::new(1, 1, mutant);
     let old_leader = chat.lease_holder;
-    let mut paused = chat.cluster.nodes[old_leader].take().expect("it runs");
+    let mut paused = chat.cluster.nodes[old_leader].take().expect("the node must be running");
     (0..3).filter(|n| *n != old_leader).for_each(|n| chat.cluster.partition(old_leader, n));
     let new_leader = wait_until(&mut chat.cluster, |c| slot_leader(c, SlotId(0)));
     chat.block_alice(new_leader);
@@ -195,9 +202,9 @@ fn changes_do_not_wait_for_lease_expiry_while_all_nodes_respond() {
     let mut chat = ChatFixture::new(8, 2, None);
     let renewals = sum_counter(&chat.cluster, |n| n.lease_renewals);
     chat.cluster.advance(3 * SECOND);
-    assert_eq!(sum_counter(&chat.cluster, |n| n.lease_renewals), renewals, "a lease that nobody uses is not renewed");
+    assert_eq!(sum_counter(&chat.cluster, |n| n.lease_renewals), renewals, "an unused lease must not be renewed");
     let started = chat.cluster.time;
-    assert_eq!(chat.send_and_wait(), ReasonCode::SUCCESS, "a cold lease refuses nothing");
+    assert_eq!(chat.send_and_wait(), ReasonCode::SUCCESS, "an expired lease must not cause a rejection");
     assert!(sum_counter(&chat.cluster, |n| n.lease_renewals) > renewals);
     chat.block_alice(chat.lease_holder);
     assert_eq!(chat.send_and_wait(), ReasonCode::IN_BLACKLIST);
@@ -233,7 +240,7 @@ fn system_uid_change_during_link_stall_takes_effect() {
     }
 }
 
-/// A group of the holder. Carol is its member, and writes on connection 2 there.
+/// A group that the lease holder leads. Carol is a member and uses connection 2 of that node.
 struct GroupFixture {
     chat: ChatFixture,
     id: String,
@@ -246,7 +253,7 @@ impl GroupFixture {
             let mut names = (0..1_000).map(|i| format!("{prefix}{i}"));
             names
                 .find(|key| slot_leader(&chat.cluster, slot_of(key, 8)) == Some(chat.lease_holder))
-                .expect("a key of that node")
+                .expect("the holder must lead the slot of some candidate")
         };
         let (id, carol) = (key_on_holder("group"), key_on_holder("carol"));
         let mut group = Self { chat, id };
@@ -262,7 +269,7 @@ impl GroupFixture {
         apply_change(&mut self.chat.cluster, self.chat.lease_holder, request);
     }
 
-    /// The reasons and seqs that the connection gets within a tenth of a second.
+    /// Sends to the group and returns (reason, seq) of the acks that the connection gets within 100 ms.
     fn send_and_collect_acks(&mut self, conn: u64, msg_no: &str) -> Vec<(ReasonCode, u64)> {
         let (c, lease_holder) = (&mut self.chat.cluster, self.chat.lease_holder);
         c.node(lease_holder).send_bytes(conn, &group_send(&self.id, msg_no));
@@ -270,7 +277,7 @@ impl GroupFixture {
         c.node(lease_holder).take_acks(conn).into_iter().map(|(reason, seq, _)| (reason, seq)).collect()
     }
 
-    /// Alice sends twice when the lease of the system accounts is out.
+    /// Lets the lease on the system uids expire, then sends two messages from Alice, which have to wait.
     fn queue_sends_on_expired_lease(&mut self) {
         self.chat.stall_link();
         self.chat.cluster.advance(SECOND);

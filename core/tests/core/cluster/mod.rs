@@ -1,4 +1,7 @@
-//! Several nodes of real shards: slots elect, channels are replicated, and what was acknowledged survives whoever dies.
+//! Multi-node tests. [`Cluster`] connects real shards through an in-memory network.
+//!
+//! The tests in this file cover slot elections, channel replication, and that acknowledged messages survive the crash
+//! of any node.
 
 mod calls;
 mod failover;
@@ -29,8 +32,10 @@ use wukong_core::store::{Family, Record, keys};
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::ReasonCode;
 
+/// The step by which simulated time advances, in nanoseconds.
 const TICK: u64 = 5_000_000;
 
+/// Returns the replica of the node with index `n`. Node ids start at 1, and indexes start at 0.
 fn replica(n: usize) -> Replica {
     Replica { node: NodeId(n as u16 + 1), store: StoreId(n as u128 + 1) }
 }
@@ -45,33 +50,39 @@ fn set_mutant(_: &mut ShardConfig, mutant: Option<Mutant>) {
     assert!(mutant.is_none());
 }
 
-/// The test passes without a bug, and fails with each of these.
+/// Asserts that `test` passes without a mutant and fails with each of `mutants`.
 #[cfg(feature = "mutants")]
 fn assert_detects_mutants(test: fn(Option<Mutant>), mutants: &[Mutant]) {
     test(None);
     for &mutant in mutants {
-        assert!(std::panic::catch_unwind(move || test(Some(mutant))).is_err(), "{mutant:?} was not noticed");
+        assert!(std::panic::catch_unwind(move || test(Some(mutant))).is_err(), "mutant {mutant:?} was not detected");
     }
 }
 
-/// Nodes whose frames arrive at once, in order, unless a pair is cut or a node is down.
+/// A cluster in memory. Frames arrive immediately and in order, unless the link is partitioned or delayed, or the
+/// target is down. Nodes are identified by their index.
 #[derive(Clone)]
 struct Cluster {
+    /// The nodes. A node that is down is `None`.
     nodes: Vec<Option<Node>>,
+    /// The disks of the nodes that are down. A running node owns its disk.
     disks: Vec<Disk>,
     incarnations: Vec<u64>,
+    /// Pairs of nodes, lower index first, between which all frames are dropped.
     partitions: BTreeSet<(usize, usize)>,
-    /// Frames from the first to the second wait at their sender.
+    /// Directions, as (from, to), in which frames stay queued at the sender.
     delayed: BTreeSet<(usize, usize)>,
     config: ShardConfig,
+    /// Simulated time in nanoseconds.
     time: u64,
+    /// Number of links established so far. It is also the id of the newest link.
     link_count: u64,
-    /// Bytes of all frames.
+    /// Total size in bytes of all frames sent.
     bytes_sent: usize,
 }
 
 impl Cluster {
-    /// One slot, so that whoever leads it is the authority of everything.
+    /// Starts a cluster with one slot per shard. With a single shard, one node is the authority for all keys.
     fn new(nodes: usize, shards: u8) -> Self {
         Self::with_config(nodes, shards, |_| {})
     }
@@ -116,9 +127,9 @@ impl Cluster {
         self.run_until_idle();
     }
 
-    /// The process dies; what was durable stays.
+    /// Crashes node `n`. Only durable writes survive.
     fn crash(&mut self, n: usize) {
-        let node = self.nodes[n].take().expect("a running node");
+        let node = self.nodes[n].take().expect("the node must be running");
         self.disks[n] = node.disk;
         for other in 0..self.nodes.len() {
             self.link_down(n, other);
@@ -163,13 +174,13 @@ impl Cluster {
         }
     }
 
-    /// Nothing passes between these two.
+    /// Drops all frames between `a` and `b`, and notifies both that the link is down.
     fn partition(&mut self, a: usize, b: usize) {
         self.partitions.insert((a.min(b), a.max(b)));
         self.link_down(a, b);
     }
 
-    /// A node stands still: its links stay open, and nothing passes.
+    /// Drops all frames to and from node `n` without reporting its links as down, so the node appears stalled.
     fn freeze(&mut self, n: usize) {
         let others = (0..self.nodes.len()).filter(|o| *o != n);
         self.partitions.extend(others.map(|o| (n.min(o), n.max(o))));
@@ -184,7 +195,7 @@ impl Cluster {
     fn run_until_idle(&mut self) {
         let link_count = self.link_count;
         for _ in 0..100_000 {
-            assert!(self.link_count < link_count + 10, "links are reset again and again while no time passes");
+            assert!(self.link_count < link_count + 10, "livelock: links are reset repeatedly while no time passes");
             let mut progressed = false;
             for from in 0..self.nodes.len() {
                 progressed |= self.forward_frames(from);
@@ -193,10 +204,10 @@ impl Cluster {
                 return;
             }
         }
-        panic!("nodes answer each other without end while no time passes");
+        panic!("livelock: nodes keep exchanging frames while no time passes");
     }
 
-    /// One node does what it can, and its frames go their way. False if there were none.
+    /// Runs node `from` until it is idle and forwards its frames. Returns false if no frame left its queue.
     fn forward_frames(&mut self, from: usize) -> bool {
         let Some(node) = self.nodes[from].as_mut() else { return false };
         node.run_until_idle();
@@ -218,7 +229,7 @@ impl Cluster {
             if self.partitions.contains(&(from.min(to), from.max(to))) {
                 continue;
             }
-            let shard = wukong_proto::peer::frame_shard(&frame).expect("a header");
+            let shard = wukong_proto::peer::frame_shard(&frame).expect("the frame must have a header");
             let node = replica(from).node;
             if let Some(target) = self.nodes[to].as_mut() {
                 target.feed(usize::from(shard), Input::PeerFrame { node, incarnation, frame });
@@ -238,7 +249,7 @@ impl Cluster {
         }
     }
 
-    /// Who serves everything, once it does.
+    /// Waits until one node leads all slots, and returns its index.
     fn wait_for_leader(&mut self) -> usize {
         for _ in 0..40 {
             let leads_all_slots = |n: &Option<Node>| {
@@ -254,14 +265,14 @@ impl Cluster {
             }
             self.advance(SECOND / 4);
         }
-        panic!("nobody leads");
+        panic!("no node leads all slots after 10 s");
     }
 
     fn node(&mut self, n: usize) -> &mut Node {
-        self.nodes[n].as_mut().expect("a running node")
+        self.nodes[n].as_mut().expect("the node must be running")
     }
 
-    /// The rows of all logs that a node has: (key, message id, payload).
+    /// Returns the rows of all channel logs on node `n` as (seq, message id, payload). The node may be down.
     fn log_rows(&self, n: usize) -> Vec<(u64, i64, String)> {
         let disk = self.nodes[n].as_ref().map_or(&self.disks[n], |n| &n.disk);
         let rows = disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
@@ -273,7 +284,7 @@ impl Cluster {
         .collect()
     }
 
-    /// Deletes the channel of two users.
+    /// Deletes the person channel of `a` and `b`, and waits for the response.
     fn delete_channel(&mut self, node_index: usize, a: &str, b: &str) {
         let request = ApiRequest::DeleteChannel { channel_id: compose(a, b), channel_type: 1 };
         let shard = request.target_shard(self.config.slots, self.config.shards);
@@ -285,10 +296,10 @@ impl Cluster {
             }
             self.advance(TICK);
         }
-        panic!("no answer");
+        panic!("timed out waiting for the DeleteChannel response");
     }
 
-    /// Logs in, and waits for the answer.
+    /// Logs in and waits for a successful CONNACK.
     fn log_in(&mut self, n: usize, conn: u64, uid: &str) {
         self.node(n).connect(0, conn, uid, "dev");
         for _ in 0..1_000 {
@@ -298,10 +309,10 @@ impl Cluster {
             }
             self.advance(TICK);
         }
-        panic!("{uid}: no answer");
+        panic!("{uid}: timed out waiting for the CONNACK");
     }
 
-    /// Sends, and waits for the answer.
+    /// Sends a message with `msg_no` as its payload and waits for the SENDACK. Returns (reason, seq, message id).
     fn send_acked(&mut self, node_index: usize, conn: u64, to: &str, msg_no: &str) -> (ReasonCode, u64, i64) {
         self.node(node_index).send(conn, to, msg_no, msg_no);
         for _ in 0..2_400 {
@@ -311,7 +322,7 @@ impl Cluster {
             }
             self.advance(TICK);
         }
-        panic!("{msg_no}: no answer");
+        panic!("{msg_no}: timed out waiting for the SENDACK");
     }
 }
 
@@ -343,7 +354,7 @@ fn leader_crashes_do_not_lose_duplicate_or_reorder_acked_messages() {
             assert_eq!(reason, ReasonCode::SUCCESS, "{msg_no}");
             acked.push((seq, id, msg_no));
         }
-        // Once more: the same answer.
+        // A resend gets the same ack.
         let (seq, id, msg_no) = acked[acked.len() - 3].clone();
         assert_eq!(c.send_acked(leader, conn, "bob", &msg_no), (ReasonCode::SUCCESS, seq, id));
         c.crash(leader);
@@ -372,13 +383,17 @@ fn partitioned_leader_acks_nothing() {
     let acks = c.node(leader).take_acks(1);
     assert!(acks.iter().all(|a| a.0 != ReasonCode::SUCCESS), "{acks:?}");
     let new_leader = c.wait_for_leader();
-    assert_ne!(new_leader, leader, "the majority has a leader of its own");
+    assert_ne!(new_leader, leader, "the majority must elect a new leader");
     c.log_in(new_leader, 2, "alice");
     assert_eq!(c.send_acked(new_leader, 2, "bob", "after").1, 2);
     c.heal();
     c.advance(SECOND * 5);
     let payloads: Vec<String> = c.log_rows(leader).into_iter().map(|(.., payload)| payload).collect();
-    assert_eq!(payloads, ["before", "after", "alone"], "what was never committed is cut, and its owner repeats it");
+    assert_eq!(
+        payloads,
+        ["before", "after", "alone"],
+        "the uncommitted entry must be truncated, then resent by the connection's owner"
+    );
     assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
 }
 
@@ -397,7 +412,11 @@ fn channel_leader_follows_slot_leader_after_cluster_restart() {
             c.log_in(leader, 2, "alice");
             let started = c.time;
             assert_eq!(c.send_acked(leader, 2, "bob", "before").1, 1);
-            assert!(c.time - started < SECOND, "{restarts}: it took {} ms", (c.time - started) / 1_000_000);
+            assert!(
+                c.time - started < SECOND,
+                "{restarts} restarts: the ack took {} ms",
+                (c.time - started) / 1_000_000
+            );
         }
     }
 }
@@ -412,23 +431,24 @@ fn stalled_leader_with_open_links_is_replaced() {
     c.freeze(leader);
     c.advance(SECOND * 8);
     let new_leader = c.wait_for_leader();
-    assert_ne!(new_leader, leader, "somebody else leads the slot");
+    assert_ne!(new_leader, leader, "another node must lead the slot");
     c.log_in(new_leader, 2, "alice");
-    assert_eq!(c.send_acked(new_leader, 2, "bob", "after").1, 2, "and its channels");
+    assert_eq!(c.send_acked(new_leader, 2, "bob", "after").1, 2, "the new leader must also take over the channel");
     c.heal();
     c.advance(SECOND * 3);
     assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
     assert_eq!(c.log_rows(leader).len(), 2);
 }
 
-/// A process ended between the log's new beginning and the rows of its snapshot: the next one puts them in place before it serves.
+/// Simulates a crash after the log was rebased on a snapshot but before the snapshot's rows were applied. The next
+/// process must apply the staged rows before it serves requests.
 #[test]
 fn staged_snapshot_is_restored_at_boot() {
     let token = |n: &Node| n.disk.0.get(&(Family::Meta, keys::device(SlotId(0), "u", 1).to_vec())).cloned();
     let mut source_node = Node::new(ShardConfig { slots: 1, ..config(1) });
     let set_token = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 1, device_level: 0 };
     assert_eq!(source_node.call(set_token), ApiResponse::Done);
-    let row = token(&source_node).expect("it is stored");
+    let row = token(&source_node).expect("the token must be stored");
 
     let base = Position { epoch: Epoch(4), index: 70 };
     let staged_key = keys::snapshot_row(SlotId(0), &keys::device(SlotId(0), "u", 1)[2..]);
@@ -449,15 +469,15 @@ fn staged_snapshot_is_restored_at_boot() {
     assert_eq!(
         leads_slot(&boot(disk.clone())),
         Some(false),
-        "without the last chunk there is nothing to begin with: the slot stops"
+        "the slot must stop if the last snapshot chunk is missing"
     );
 
     put(&mut disk, Family::Raft, singleton_key(keys::table::SNAPSHOT), &snapshot_row);
     let node = boot(disk);
     assert_eq!((leads_slot(&node), token(&node).as_deref()), (Some(true), Some(&row[..])));
     let rows = |family| node.disk.0.keys().filter(|(f, _)| *f == family).map(|(_, k)| k.clone()).collect::<Vec<_>>();
-    assert_eq!(rows(Family::Meta).len(), 2, "the token's, and how much is applied");
-    assert!(!rows(Family::Raft).iter().any(|k| [0x06, 0x07].contains(&k[2])), "nothing lies aside any more");
+    assert_eq!(rows(Family::Meta).len(), 2, "only the token and the applied index must remain");
+    assert!(!rows(Family::Raft).iter().any(|k| [0x06, 0x07].contains(&k[2])), "the staged snapshot must be removed");
 }
 
 #[test]
@@ -474,8 +494,8 @@ fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
     assert_eq!(c.log_rows(offline).len(), 5);
     c.advance(SECOND);
     c.delete_channel(leader, "alice", "bob");
-    assert_eq!(c.log_rows(leader), [], "what is deleted is gone when the call is answered, or soon");
-    // What was sent before is a new message now.
+    assert_eq!(c.log_rows(leader), [], "the log must be deleted when the call completes");
+    // The `client_msg_no` of a deleted message is no longer treated as a duplicate.
     for (i, msg_no) in ["new1", "old1", "new2"].into_iter().enumerate() {
         assert_eq!(c.send_acked(leader, 1, "bob", msg_no).1, i as u64 + 1, "{msg_no}");
     }
@@ -483,7 +503,7 @@ fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
     c.advance(SECOND * 3);
     assert_eq!(c.log_rows(leader).len(), 3);
     assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
-    // Deleted and not used again: nothing is left of it anywhere, and to delete it once more is no mistake.
+    // A deleted channel that is not used again leaves no rows on any node. Deletion is idempotent.
     c.delete_channel(leader, "alice", "bob");
     c.delete_channel(leader, "alice", "bob");
     c.advance(SECOND * 2);
@@ -504,14 +524,15 @@ fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
     let leader = c.wait_for_leader();
     c.log_in(leader, 1, "alice");
     assert_eq!(c.send_acked(leader, 1, "bob", "m1").1, 1);
-    // It leaves settled, so that it has no dirty row to tell of.
+    // Let the channel quiesce first, so that the crashed node has no dirty row to report when it returns.
     c.advance(SECOND * 12);
     let offline = (leader + 1) % 3;
     c.crash(offline);
     for i in 2..=6 {
         assert_eq!(c.send_acked(leader, 1, "bob", &format!("m{i}")).1, i);
     }
-    // Settled, with what is remembered of the one that is away; then the others restart, and forget it.
+    // The channel quiesces again. The other nodes then restart, which loses their in-memory record that the offline
+    // node is lagging.
     c.advance(SECOND * 25);
     for n in (0..3).filter(|n| *n != offline) {
         c.crash(n);
@@ -520,7 +541,7 @@ fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
     }
     c.start(offline);
     c.advance(SECOND * 10);
-    assert_eq!(c.log_rows(offline).len(), 1, "nobody calls it");
+    assert_eq!(c.log_rows(offline).len(), 1, "the replica must still be stale before anti-entropy runs");
     c.advance(SECOND * 55);
     assert_eq!(c.log_rows(offline).len(), 6);
     assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
@@ -531,17 +552,17 @@ fn stopped_slot_leaves_no_expired_timer() {
     let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
     let follower = (leader + 1) % 3;
-    // A row that the next command reads is damaged there.
+    // On the follower, corrupt a row that the next command reads.
     let channel = ChannelKey { id: "u".into(), kind: 1 };
     let row = (Family::Meta, keys::record(SlotId(0), &channel).to_vec());
-    c.node(follower).disk.0.insert(row, b"damaged".to_vec());
+    c.node(follower).disk.0.insert(row, b"corrupt".to_vec());
     let request = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 0, device_level: 1 };
     c.node(leader).feed(0, Input::Call { call: CallId(1), request });
-    // Half a beat: what elections wait for is not due yet.
+    // Advance by half a heartbeat interval, so that the election timers are not due yet.
     c.advance(50_000_000);
     assert_eq!(c.node(leader).responses.pop(), Some(ApiResponse::Done));
     let mut now = c.node(follower).now;
-    let mut shard = c.node(follower).shards[0].clone().expect("it runs");
+    let mut shard = c.node(follower).shards[0].clone().expect("the shard must be running");
     now.mono.0 += 60 * SECOND;
     for _ in 0..100 {
         shard.handle(now, Input::Deadline);

@@ -1,4 +1,4 @@
-//! Connections live through a change of their slot's leader, unless they may have missed something (semantics 3.8).
+//! Tests that connections survive a leader change of their slot, unless they may have missed a message (semantics 3.8).
 
 use super::{Cluster, set_mutant};
 use crate::support::SECOND;
@@ -10,7 +10,8 @@ use wukong_proto::{Frame, ReasonCode};
 const BOB: u64 = 1;
 const OTHER_CONN: u64 = 2;
 
-/// The leader, the node that Bob is connected to, and the third one.
+/// Starts a cluster with Bob logged in on a follower. Returns the cluster and the indexes of the leader, Bob's node and
+/// the third node.
 fn cluster_with_bob(mutant: Option<Mutant>) -> (Cluster, [usize; 3]) {
     let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
     let leader = c.wait_for_leader();
@@ -23,13 +24,13 @@ fn users_online(c: &mut Cluster, n: usize) -> usize {
     c.node(n).shards.iter().flatten().map(|shard| shard.view().users_online()).sum()
 }
 
-/// Why it was closed, which it was not told.
+/// Returns the close reason, or `None` if the connection is open. Asserts that the client received no frame.
 fn close_reason(c: &mut Cluster, n: usize, conn: u64) -> Option<CloseReason> {
     assert_eq!(c.node(n).take_frames(conn), []);
     c.node(n).closed.get(&conn).copied()
 }
 
-/// Frames between the two are lost, and neither knows yet.
+/// Drops all frames between `a` and `b` without notifying either.
 fn stall_link(c: &mut Cluster, a: usize, b: usize) {
     c.partitions.insert((a.min(b), a.max(b)));
 }
@@ -144,7 +145,7 @@ fn partitioned_node_closes_its_clients_and_recovers() {
 fn check_partitioned_owner(mutant: Option<Mutant>) {
     for from_all in [false, true] {
         let (mut c, [leader, owner, third]) = cluster_with_bob(mutant);
-        // A follower learns with the next beat that the state of the cluster is stored.
+        // A follower learns from the next heartbeat that the cluster state is committed.
         c.advance(SECOND / 2);
         assert!(c.node(owner).is_ready());
         c.partition(owner, leader);

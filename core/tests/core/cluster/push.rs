@@ -1,4 +1,5 @@
-//! A group talks while its readers, their slots and its own slot are spread over three nodes (semantics 5.9).
+//! Tests group delivery when the recipients, their slots and the group's slot are spread over three nodes (semantics
+//! 5.9).
 
 use super::{Cluster, TICK, set_mutant};
 use crate::support::{SECOND, group_send};
@@ -12,15 +13,17 @@ use wukong_proto::{Flags, ReasonCode, Text};
 const READERS: u64 = 24;
 const WRITER: u64 = 100;
 
-/// Reader `r` has connection `r` at node `r % 3`. The writer is where the group is led.
+/// A cluster with one group. Reader `r` has connection `r` on node `r % 3`. The writer is connected to the group's
+/// leader.
 struct GroupFixture {
     cluster: Cluster,
     group_leader: usize,
+    /// Number of messages sent to the group so far.
     sent: u64,
 }
 
 impl GroupFixture {
-    /// With few `members` in a page the group is walked.
+    /// Creates the group. If `members_per_page` is less than the group's size, pushes scan the members page by page.
     fn new(members_per_page: u32, mutant: Option<Mutant>) -> Self {
         let mut cluster = Cluster::with_config(3, 2, |config| {
             (config.slots, config.shard_msg_credit) = (12, limits::CONNS_PER_UID);
@@ -29,7 +32,10 @@ impl GroupFixture {
         });
         cluster.advance(5 * SECOND);
         let mut group = Self { cluster, group_leader: 0, sent: 0 };
-        assert!((0..3).all(|n| (0..12).any(|slot| group.slot_leader(SlotId(slot)) == n)), "every node leads something");
+        assert!(
+            (0..3).all(|n| (0..12).any(|slot| group.slot_leader(SlotId(slot)) == n)),
+            "every node must lead a slot"
+        );
         group.group_leader = group.slot_leader(slot_of("g", 12));
         let (c, group_leader) = (&mut group.cluster, group.group_leader);
         let change = ListChange::Add((1..=READERS).chain([WRITER]).map(|r| format!("u{r}").as_str().into()).collect());
@@ -47,7 +53,7 @@ impl GroupFixture {
     fn slot_leader(&mut self, slot: SlotId) -> usize {
         let leads =
             |n: &usize| self.cluster.node(*n).shards.iter().flatten().any(|s| s.view().leads_slot(slot) == Some(true));
-        (0..3).find(leads).expect("a leader")
+        (0..3).find(leads).expect("the slot must have a leader")
     }
 
     fn send_messages(&mut self, count: u64) {
@@ -61,11 +67,19 @@ impl GroupFixture {
     fn counter(&self, name: &str) -> u64 {
         let shards = self.cluster.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten());
         shards
-            .map(|s| s.view().counters().iter().find(|(counter_name, _)| *counter_name == name).expect("a counter").1)
+            .map(|s| {
+                s.view()
+                    .counters()
+                    .iter()
+                    .find(|(counter_name, _)| *counter_name == name)
+                    .expect("the counter must exist")
+                    .1
+            })
             .sum()
     }
 
-    /// The reader has had everything, without a gap, and nothing twice that is not marked. Returns how many RECVs were marked.
+    /// Asserts that reader `r` received all messages without gaps, and that every duplicate has the DUP flag. Returns
+    /// the number of RECVs with that flag.
     fn assert_received_all(&mut self, r: u64) -> usize {
         let (recvs, mut last) = (self.cluster.node(r as usize % 3).take_recvs(r), 0);
         for (seq, dup) in &recvs {
@@ -76,6 +90,7 @@ impl GroupFixture {
         recvs.iter().filter(|(_, dup)| *dup).count()
     }
 
+    /// Waits 6 s, then asserts that no shard has pushes in flight or outstanding credit.
     fn assert_pushes_drain(&mut self) {
         self.cluster.advance(6 * SECOND);
         for shard in self.cluster.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()) {
@@ -116,7 +131,8 @@ fn check_stalled_node(mutant: Option<Mutant>) {
         group.cluster.freeze(stalled);
         group.send_messages(limits::CONNS_PER_UID as u64 + 40);
         assert_eq!(unaffected_readers.iter().map(|r| group.assert_received_all(*r)).sum::<usize>(), 0);
-        // Slots that get their leaders at different times each read for themselves: the count would depend on the jitter of elections.
+        // Hold the loads until all slots have new leaders. Otherwise each slot would read the log separately, and the
+        // number of reads would depend on election jitter.
         group.cluster.node(group.group_leader).hold_loads = true;
         group.cluster.advance(SECOND);
         group.cluster.crash(stalled);
@@ -124,11 +140,14 @@ fn check_stalled_node(mutant: Option<Mutant>) {
         group.cluster.node(group.group_leader).hold_loads = false;
         group.assert_pushes_drain();
         for r in delayed_readers {
-            assert!(group.assert_received_all(r) < group.sent as usize - 30, "what never left is not marked");
+            assert!(
+                group.assert_received_all(r) < group.sent as usize - 30,
+                "messages that were never sent must not have the DUP flag"
+            );
         }
         assert!(
             unaffected_readers.iter().all(|r| group.cluster.node(*r as usize % 3).take_recvs(*r).is_empty()),
-            "others are not troubled"
+            "readers in other slots must not get redeliveries"
         );
         let from_log = group.counter("pushes_from_log");
         assert!((1..group.sent).contains(&from_log), "{from_log} of {}, pages of {members_per_page}", group.sent);
@@ -196,7 +215,7 @@ fn large_payloads_cross_link_once_for_all_recipients() {
     assert!(c.bytes_sent - before < 5 * PAYLOAD_BYTES, "{} bytes", c.bytes_sent - before);
 }
 
-/// The reason with which the back end is answered.
+/// Sends a message through the API and returns the reason code of the response.
 fn api_send(c: &mut Cluster, n: usize, send: SendRequest) -> ReasonCode {
     c.node(n).feed_and_run(0, Input::Call { call: CallId(1), request: ApiRequest::Send(Box::new(send)) });
     c.run_until_idle();
@@ -212,7 +231,7 @@ fn flood_to_remote_owner_closes_only_flooded_recipients() {
     let leader = cluster.wait_for_leader();
     let owner = (leader + 1) % 3;
     cluster.log_in(owner, 1, "flooded");
-    cluster.log_in(owner, 2, "calm");
+    cluster.log_in(owner, 2, "other");
     cluster.delayed.insert((leader, owner));
     let max_payload = bytes::Bytes::from(vec![b'x'; limits::PAYLOAD_MAX]);
     let mut send_to = |from: usize, to: &str, bytes, flags| {
@@ -222,18 +241,21 @@ fn flood_to_remote_owner_closes_only_flooded_recipients() {
         assert_eq!(api_send(&mut cluster, leader, send), ReasonCode::SUCCESS);
     };
     let (stored, transient) = (Flags::default(), Flags::default().with(Flags::NO_PERSIST));
-    // Short ones use up the credit, and long ones, which count for a MiB each, fill the queue.
+    // Small messages use up the credit. Large messages, which count as 1 MiB each, then fill the owner queue.
     (0..limits::CONNS_PER_UID).for_each(|_| send_to(0, "flooded", 1, transient));
     (0..limits::OWNER_QUEUE_BYTES >> 20).for_each(|n| send_to(n / 4, "flooded", max_payload.len(), transient));
     (0..2).for_each(|_| send_to(0, "flooded", limits::OWNER_RESERVE_CHANNEL_BYTES, stored));
-    (0..3).for_each(|_| send_to(0, "calm", 100, stored));
+    (0..3).for_each(|_| send_to(0, "other", 100, stored));
     cluster.advance(SECOND / 4);
     let before = cluster.bytes_sent;
     cluster.delayed.clear();
     cluster.advance(SECOND);
     assert_eq!(cluster.node(owner).closed.keys().collect::<Vec<_>>(), [&1]);
     assert_eq!(cluster.node(owner).take_recvs(2), [(1, false), (2, false), (3, false)]);
-    assert!(cluster.bytes_sent - before < 4 * max_payload.len(), "what waited for the closed one does not travel");
+    assert!(
+        cluster.bytes_sent - before < 4 * max_payload.len(),
+        "deliveries queued for the closed connection must be dropped"
+    );
     GroupFixture { cluster, group_leader: leader, sent: 0 }.assert_pushes_drain();
 }
 
@@ -247,7 +269,7 @@ fn transient_commands_are_rate_limited_when_push_backlog_is_full() {
         let (payload, flags) =
             (vec![b'x'; bytes].into(), Flags::default().with(Flags::NO_PERSIST).with(Flags::SYNC_ONCE));
         let send = SendRequest { subscribers, payload, flags, ..SendRequest::default() };
-        // While no time passes, no push is accepted.
+        // Time does not advance here, so no push is accepted and the backlog grows.
         let commands_max =
             (limits::UNPUSHED_BYTES_MAX + limits::PENDING_PUSH_BYTES_MAX) / (bytes + others * limits::UID_MAX);
         let first_refused =

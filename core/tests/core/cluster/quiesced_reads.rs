@@ -1,6 +1,8 @@
-//! Reading settled channels costs nothing but reads, and never tells less than was acknowledged (cluster-and-raft 4.19).
+//! Tests that reading a quiesced channel causes only disk reads and never misses an acknowledged message
+//! (cluster-and-raft 4.19).
 //!
-//! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core --test core reading_quiesced_channels -- --nocapture` prints the figures for so many.
+//! To print the results for more channels:
+//! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core --test core reading_quiesced_channels -- --nocapture`
 
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
@@ -24,7 +26,7 @@ fn call_per_channel(
     requests.chunks(CONCURRENT_CALLS).flat_map(|chunk| call_all(c, node_index, chunk.to_vec())).collect()
 }
 
-/// One message in each of these channels.
+/// Sends one message to each of the channels.
 fn send_to_channels(c: &mut Cluster, node_index: usize, channels: Range<usize>) {
     let send = |to: &str| {
         let (from_uid, channel_id, payload) = ("alice".into(), to.into(), "hello".into());
@@ -41,7 +43,7 @@ fn sync_request(peer: &str) -> ApiRequest {
     ApiRequest::MessageSync(MessageSync { login_uid, channel_id, channel_type: 1, ..MessageSync::default() })
 }
 
-/// How many messages they have together.
+/// Reads the channels and returns their total number of messages.
 fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>) -> usize {
     let messages = |response| match response {
         ApiResponse::Messages(page) => page.messages.len(),
@@ -50,7 +52,8 @@ fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>
     call_per_channel(c, node_index, channels, sync_request).into_iter().map(messages).sum()
 }
 
-/// Reads all channels and ten that do not exist. Returns the mails that asked for head rows.
+/// Reads all channels and ten that do not exist, and asserts that this causes no elections, writes or wakeups. Returns
+/// the number of requests for head rows.
 #[allow(clippy::disallowed_macros)]
 fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, phase: &str) -> u64 {
     let metrics = |c: &Cluster| {
@@ -59,12 +62,13 @@ fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, ph
     };
     let before = metrics(c);
     assert_eq!(read_message_count(c, node_index, 0..channels + 10), channels);
-    // One that was in memory, and was woken, settles again meanwhile.
+    // If a read woke a channel that was in memory, the channel quiesces again during this time and is counted.
     c.advance(11 * SECOND);
     let after = metrics(c);
     let [elections, writes, woken, head_requests] = std::array::from_fn(|i| after[i] - before[i]);
     println!(
-        "{channels} channels {phase}: {elections} elections, {writes} writes, {woken} woken, {head_requests} mails for heads"
+        "{channels} channels {phase}: {elections} elections, {writes} writes, {woken} woken, \
+         {head_requests} head requests"
     );
     assert_eq!((elections, writes, woken), (0, 0, 0), "{phase}");
     head_requests
@@ -74,9 +78,9 @@ fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, ph
 #[allow(clippy::disallowed_macros, clippy::disallowed_methods)]
 fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
     let channels =
-        std::env::var("QUIESCED_CHANNELS").map_or(200, |n| n.parse().expect("QUIESCED_CHANNELS is a number"));
+        std::env::var("QUIESCED_CHANNELS").map_or(200, |n| n.parse().expect("QUIESCED_CHANNELS must be a number"));
     let mut c = three_node_cluster(SLOTS, 1, None);
-    let victim = slot_leader(&c, SlotId(0)).expect("a leader");
+    let victim = slot_leader(&c, SlotId(0)).expect("the slot must have a leader");
     let reader = (victim + 1) % 3;
     send_to_channels(&mut c, reader, 0..channels);
     c.advance(12 * SECOND);
@@ -86,18 +90,18 @@ fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
     assert_eq!(assert_quiesced_reads(&mut c, reader, channels, "on disk"), 0);
     let before = c.bytes_sent;
     c.advance(10 * SECOND);
-    println!("idle, 3 nodes, {SLOTS} slots: {} bytes a second in all", (c.bytes_sent - before) / 10);
+    println!("idle, 3 nodes, {SLOTS} slots: {} bytes/s in total", (c.bytes_sent - before) / 10);
     c.crash(victim);
     wait_until(&mut c, |c| (0..SLOTS).all(|slot| slot_leader(c, SlotId(slot)).is_some()).then_some(()));
     c.advance(SECOND);
-    let head_requests = assert_quiesced_reads(&mut c, reader, channels, "after a leader died");
+    let head_requests = assert_quiesced_reads(&mut c, reader, channels, "after a leader crash");
     assert!(
         (1..=2 * channels.div_ceil(CONCURRENT_CALLS)).contains(&(head_requests as usize)),
-        "one for each node and turn"
+        "expected at most one head request per node and turn"
     );
 }
 
-/// All nodes end; `winner` and one other start again, and only the winner's time passes until it leads.
+/// Crashes all nodes, then restarts `winner` and `other`. Advances only the clock of `winner` until it is elected.
 fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|pair| _ = c.partitions.insert(pair));
     for n in 0..3 {
@@ -112,7 +116,8 @@ fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     for _ in 0..3 * SECOND / TICK {
         c.node(winner).advance(TICK);
         c.run_until_idle();
-        // No longer: it would take up what is dirty at the other one, and have nothing left to be wrong about.
+        // Stop right after the election. With more time, the winner would recover the other node's dirty channels, and
+        // its rows would no longer be stale.
         if slot_leader(c, SlotId(0)) == Some(winner) {
             break;
         }
@@ -120,7 +125,7 @@ fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     assert_eq!(slot_leader(c, SlotId(0)), Some(winner));
 }
 
-/// A channel that has settled with one message everywhere, and its leader.
+/// Starts a cluster with one quiesced channel that has one message on every node. Returns (cluster, leader).
 fn cluster_with_quiesced_channel(mutant: Option<Mutant>) -> (Cluster, usize) {
     let mut c = three_node_cluster(1, 1, mutant);
     let first_leader = c.wait_for_leader();

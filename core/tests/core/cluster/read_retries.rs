@@ -1,4 +1,4 @@
-//! A slot's reads that are answered or repeated after its log, its rows or its leader have changed.
+//! Tests slot reads that complete or are retried after the slot's log, rows or leader have changed.
 
 use super::failover::set_token_call;
 use super::interrupted_work::{has_rows, write_entries};
@@ -18,7 +18,7 @@ fn has_user_row(c: &mut Cluster, n: usize, uid: &str) -> bool {
     c.node(n).disk.0.keys().any(|(family, key)| *family == Family::Meta && contains_uid(key))
 }
 
-/// Where a read of a page of that table begins.
+/// Returns the start key if `load` reads a page of `table`.
 fn page_start_key(load: &Load, table: u8) -> Option<&[u8]> {
     match load.queries.first() {
         Some(Query::Range { from, to, .. }) if *to == keys::table_end(SLOT, table) => Some(from),
@@ -26,7 +26,7 @@ fn page_start_key(load: &Load, table: u8) -> Option<&[u8]> {
     }
 }
 
-/// A second passes, in which all reads are answered but those that `wait`.
+/// Runs the cluster for one second and completes all loads except those that match `should_hold`.
 fn run_one_second(c: &mut Cluster, should_hold: &impl Fn(&Load) -> bool) {
     (0..3).for_each(|n| c.node(n).hold_loads = true);
     for _ in 0..SECOND / TICK {
@@ -49,7 +49,7 @@ fn transfer(c: &mut Cluster, from: usize, to: usize, should_hold: &impl Fn(&Load
 
 #[test]
 fn log_truncated_during_read_retry_is_not_reported_as_corrupt() {
-    // Whichever read of the start fails, but for the first, without which a shard halts.
+    // Fail each load of the boot sequence in turn. The first load is skipped, because its failure halts the shard.
     for completed_loads in 1..12 {
         let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.slot_log = 2);
         let old_leader = c.wait_for_leader();
@@ -107,8 +107,8 @@ fn dirty_channel_page_is_retried_despite_reads_of_earlier_epoch() {
     for (from, to) in [(0, 1), (1, 0), (0, 1)] {
         transfer(&mut c, from, to, &should_hold);
     }
-    // The first office goes on to its second page; the first page of this one fails.
-    let current_load = c.node(1).loads.pop_back().expect("reads wait");
+    // Let the scan of the earlier epoch reach its second page, then fail the first page of the current epoch.
+    let current_load = c.node(1).loads.pop_back().expect("a load must be held");
     while c
         .node(1)
         .loads
@@ -132,7 +132,7 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
     let channel = |n| ChannelKey { id: format!("team{n}").into(), kind: 2 };
     let change = |n, change| ApiRequest::ChangeList { channel: channel(n), list: ListKind::Allowed, change };
     call_all(&mut c, 0, (0..5).map(|n| change(n, ListChange::Add(vec!["u".into()]))).collect());
-    // Five lists die, and neither they nor their rows can be read for now.
+    // Make five lists obsolete while holding all reads of the obsolete list table and of the lists' rows.
     let is_list_page = |load: &Load| page_start_key(load, keys::table::OBSOLETE_LIST).is_some();
     let should_hold =
         |load: &Load| is_list_page(load) || matches!(load.queries[..], [Query::Range { .. }, Query::Get { .. }]);
@@ -142,18 +142,18 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
     }
     run_one_second(&mut c, &should_hold);
     let complete_newest_page = |c: &mut Cluster| {
-        let index = c.node(1).loads.iter().rposition(|l| is_list_page(&l.2)).expect("a page is asked for");
+        let index = c.node(1).loads.iter().rposition(|l| is_list_page(&l.2)).expect("a page read must be held");
         c.node(1).complete_load_at(index);
     };
     transfer(&mut c, 0, 1, &should_hold);
     complete_newest_page(&mut c);
     run_one_second(&mut c, &should_hold);
     transfer(&mut c, 1, 0, &should_hold);
-    // The second page comes when nobody takes it, and the third is asked for.
+    // The second page arrives while node 1 is not the leader, and the third page is requested.
     complete_newest_page(&mut c);
     run_one_second(&mut c, &should_hold);
     transfer(&mut c, 0, 1, &should_hold);
-    // The first page of this office, then the third of that one.
+    // Complete the first page of the current epoch, then the third page of the earlier epoch.
     complete_newest_page(&mut c);
     (0..3).for_each(|n| c.node(n).hold_loads = false);
     c.advance(10 * SECOND);

@@ -1,4 +1,5 @@
-//! SENDs at a node that does not lead: one forward, and repeats in their order when the leader is gone.
+//! Tests SENDs on a node that is not the leader. Each SEND is forwarded once, and pending SENDs are retried in order
+//! after the leader fails.
 
 use super::leases::{sum_counter, three_node_cluster};
 use super::{Cluster, Family, Record, TICK, set_mutant};
@@ -14,7 +15,8 @@ use wukong_proto::{Flags, Frame, ReasonCode};
 const ALICE: u64 = 1;
 const OK: ReasonCode = ReasonCode::SUCCESS;
 
-/// The leader, whose clock is ahead, and the node at which alice has written "first" to bob.
+/// Starts a cluster in which Alice has sent "first" to Bob from a follower. The leader's wall clock is one minute
+/// ahead. Returns (cluster, leader, Alice's node).
 fn cluster_with_chat(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
     let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
     let leader = c.wait_for_leader();
@@ -26,14 +28,14 @@ fn cluster_with_chat(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
     (c, leader, owner)
 }
 
-/// Numbers and payloads, all at once.
+/// Sends all messages, given as (`client_msg_no`, payload), from Alice to Bob in one input.
 fn send_messages(c: &mut Cluster, owner: usize, messages: &[(&str, &str)]) {
     let frames: Vec<u8> = messages.iter().flat_map(|(msg_no, text)| send_frame("bob", msg_no, text).to_vec()).collect();
     c.node(owner).send_bytes(ALICE, &frames);
     c.advance(SECOND / 20);
 }
 
-/// Alice gets nothing else: no echo either.
+/// Takes Alice's acks as (reason, seq). Panics on any other frame, such as an echo of her own message.
 fn take_acks(c: &mut Cluster, owner: usize) -> Vec<(ReasonCode, u64)> {
     let ack = |frame| match frame {
         Frame::SendAck(ack) => (ack.reason, ack.message_seq),
@@ -46,7 +48,7 @@ fn stored_payloads(c: &Cluster, n: usize) -> Vec<String> {
     c.log_rows(n).into_iter().map(|(_, _, payload)| payload).collect()
 }
 
-/// Attempts that went to another node, and those that were repeats.
+/// Returns node `n`'s counts of SEND attempts as (forwarded, retried).
 fn send_attempts(c: &mut Cluster, n: usize) -> (u64, u64) {
     let view = c.node(n).shards[0].as_ref().unwrap().view();
     (view.counters().sends_forwarded, view.counters().sends_retried)
@@ -70,7 +72,8 @@ fn check_sends_after_refusal(mutant: Option<Mutant>) {
 #[test]
 fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
     let (mut c, leader, owner) = cluster_with_chat(None);
-    // One reaches the followers' logs, two wait behind it at the leader, and one comes when nobody leads.
+    // The first message reaches the followers' logs. Two more queue behind it on the leader, and the last is sent while
+    // there is no leader.
     (0..3).for_each(|n| c.node(n).hold_writes = true);
     send_messages(&mut c, owner, &[("a", "a")]);
     send_messages(&mut c, owner, &[("", "in doubt"), ("b", "b")]);
@@ -87,7 +90,7 @@ fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
 
 #[test]
 fn send_of_closed_connection_does_not_overtake_timed_out_send() {
-    // The others come back before "a" is overdue, or between then and the deadline of "b".
+    // The other nodes restart either before "a" times out, or between the timeouts of "a" and "b".
     for (outage, expected) in [(2 * SECOND, &["first", "a", "b"][..]), (6 * SECOND + SECOND / 5, &["first"])] {
         let (mut c, _, owner) = cluster_with_chat(None);
         let others = [(owner + 1) % 3, (owner + 2) % 3];
@@ -143,7 +146,7 @@ fn check_burst_at_full_channel(mutant: Option<Mutant>) {
     }
     c.advance(SECOND);
     assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
-    // Bob fills the channel while no disk answers.
+    // Bob fills the channel's queue while all disks are stalled.
     (0..3).for_each(|n| c.node(n).hold_writes = true);
     let flood = send_frame("alice", "", "x").repeat(CHANNEL_QUEUE_MAX / 2);
     for conn in 2..8 {
@@ -152,13 +155,13 @@ fn check_burst_at_full_channel(mutant: Option<Mutant>) {
     }
     c.delayed.insert((leader, owner));
     send_messages(&mut c, owner, &[("", "refused")]);
-    // It has room again when the next ones come. The last of these wait for credit.
+    // The queue has capacity again when the next SENDs arrive. The last of them wait for credit.
     (0..3).for_each(|n| c.node(n).release_writes());
     c.advance(SECOND / 20);
     send_messages(&mut c, owner, &[("", "behind"); 2 * CREDIT]);
     let before = send_attempts(&mut c, owner);
     assert!((3..2 * CREDIT as u64).contains(&before.0), "{before:?}");
-    // The message of a call is of the same series, and is not refused with the others.
+    // A message from an API call shares the send window, but must not be rejected with the SENDs.
     let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
     let request = ApiRequest::SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() };
     c.node(owner).feed(0, Input::Call { call: CallId(1), request });
@@ -210,15 +213,17 @@ fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
     c.advance(SECOND);
     assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
     c.delayed.insert((leader, owner));
-    // Her own node refuses these, so no window of unanswered SENDs holds her back.
+    // Alice's own node rejects these SENDs, so the limit on pending acks does not slow her down.
     let too_long = "n".repeat(wukong_core::limits::CLIENT_MSG_NO_MAX + 1);
     send_messages(&mut c, owner, &[(too_long.as_str(), "x"); 2_000]);
     let ack_count = take_acks(&mut c, owner).len();
     assert!((5..=wukong_core::limits::PENDING_ACKS_MAX).contains(&ack_count), "{ack_count}");
 }
 
-/// The payloads that have the seq and the id with which a resend of "x" is acknowledged. Its first leader had stored it alone, found it in
-/// its log in a later epoch, and lost it to another message after all.
+/// Tests a resend whose original entry is truncated. The leader stores "x" without replicating it, and finds it in its
+/// log during a dedup lookup in a later epoch. Another leader then overwrites the entry.
+///
+/// Returns the stored payloads that match the seq and message id in the ack of a final resend of "x".
 fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
     let mut c = three_node_cluster(1, 1, mutant);
     let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.partition(0, n));
@@ -230,20 +235,23 @@ fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
     (1..3).for_each(|n| c.freeze(n));
     send_x(&mut c);
     c.run_until_idle();
-    c.nodes.iter_mut().zip(&mut c.disks).for_each(|(node, disk)| *disk = node.take().expect("it runs").disk);
+    c.nodes
+        .iter_mut()
+        .zip(&mut c.disks)
+        .for_each(|(node, disk)| *disk = node.take().expect("the node must be running").disk);
     c.partitions.clear();
     (0..3).for_each(|n| c.start(n));
     send_x(&mut c);
     while sum_counter(&c, |counters| counters.dedup_hits) == 0 {
         if !(0..3).any(|n| c.forward_frames(n)) {
-            // It is refused until the node is ready.
+            // The call is rejected until the node is ready.
             if c.node(0).responses.pop().is_some() {
                 send_x(&mut c);
             }
             c.time += TICK;
             c.nodes.iter_mut().flatten().for_each(|node| node.advance(TICK));
         }
-        assert!(c.time < 20 * SECOND, "the resend finds nothing");
+        assert!(c.time < 20 * SECOND, "the resend never hit the dedup lookup");
     }
     c.node(0).peer_frames.clear();
     isolate(&mut c);

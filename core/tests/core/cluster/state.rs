@@ -1,4 +1,5 @@
-//! The cluster's slot: all nodes hold the state, and a node that differs from it does not serve.
+//! Tests the cluster slot: all nodes store the cluster state, and a node whose configuration differs from it does not
+//! serve requests.
 
 use super::*;
 use wukong_core::bootstrap::{ClusterIdentity, Member};
@@ -16,10 +17,15 @@ fn revised_state(revision: u64) -> ClusterState {
 }
 
 fn cluster_report(c: &mut Cluster, n: usize) -> ClusterReport {
-    c.node(n).shards.iter().flatten().find_map(|s| s.view().cluster()).expect("every node has a replica")
+    c.node(n)
+        .shards
+        .iter()
+        .flatten()
+        .find_map(|s| s.view().cluster())
+        .expect("every node must have a replica of the cluster slot")
 }
 
-/// Stops all nodes, and starts the first `count` with this.
+/// Crashes all nodes, then starts the first `count` of them configured with `state`.
 fn restart_with_state(c: &mut Cluster, count: usize, state: ClusterState) {
     for n in 0..c.nodes.len() {
         if c.nodes[n].is_some() {
@@ -63,7 +69,8 @@ fn check_mismatch_is_rejected(mutant: Option<Mutant>) {
         (ClusterState { identity, ..revised_state(2) }, "IDENTITY"),
         (ClusterState { revision: 2, ..initial_state(4) }, "IDENTITY"),
     ] {
-        // Nobody ends these processes, so one of them leads and proposes.
+        // Unlike the runtime, this test does not stop mismatched nodes, so one of them becomes the leader and proposes
+        // its state.
         restart_with_state(&mut c, 2, state);
         let report = cluster_report(&mut c, 0);
         assert!(
@@ -104,13 +111,17 @@ fn settings_revised_by_majority_reach_other_nodes_by_snapshot() {
         assert_eq!(
             (c.node(1).is_ready(), cluster_report(&mut c, 1).stored),
             (true, Some(revised_state(revision))),
-            "the level stays"
+            "the feature level must not change"
         );
     }
     c.start(2);
     c.advance(SECOND * 3);
     assert_eq!((c.node(2).is_ready(), cluster_report(&mut c, 2).stored), (true, Some(revised_state(6))));
-    assert_eq!(c.node(2).shards[0].as_ref().unwrap().view().counters().snapshots_restored, 2, "one for each slot");
+    assert_eq!(
+        c.node(2).shards[0].as_ref().unwrap().view().counters().snapshots_restored,
+        2,
+        "expected one snapshot per slot"
+    );
 }
 
 #[test]
@@ -122,7 +133,7 @@ fn snapshot_restored_at_boot_applies_settings_revision() {
     c.start(2);
     c.node(2).hold_writes = true;
     c.heal();
-    // One write after the other, until the log is based on the snapshot, whose rows still lie aside.
+    // Sync one write at a time, until the log is rebased on the snapshot while the snapshot's rows are still staged.
     let row = |c: &mut Cluster, table| {
         c.node(2).disk.0.get(&(Family::Raft, keys::singleton(SlotId(1), table).to_vec())).cloned()
     };

@@ -1,4 +1,5 @@
-//! Where slots lie and who leads them: stops, the balance, an operator's choice, and more than three nodes.
+//! Tests slot placement and leadership transfer: shutdown, rebalancing, manual transfers, and clusters of more than
+//! three nodes.
 
 use super::failover::{MS, OK, set_token_call};
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
@@ -23,7 +24,7 @@ fn transfer_call(slot: u16, to: u16) -> Input {
     Input::Call { call: CallId(2), request: ApiRequest::TransferSlot { slot: SlotId(slot), to: NodeId(to) } }
 }
 
-/// Why it was refused, or "done".
+/// Requests a transfer of `slot` to the node with id `to`. Returns the rejection message, or "done" on success.
 fn transfer(c: &mut Cluster, slot: u16, to: u16) -> String {
     c.node(1).feed_and_run(0, transfer_call(slot, to));
     match wait_until(c, |c| c.node(1).responses.pop()) {
@@ -33,8 +34,10 @@ fn transfer(c: &mut Cluster, slot: u16, to: u16) -> String {
     }
 }
 
-/// Alice and a back end write at node 1 what cannot be repeated, and syncs take a tick, so that something is always under way. Node 0
-/// ends when it has stopped. Returns how many SENDs and calls did not succeed.
+/// Runs non-idempotent SENDs and API calls on node 1, and calls `disrupt` partway through. Returns the number of SENDs
+/// and calls that did not succeed.
+///
+/// Each sync takes one tick, so that some request is always in flight. Node 0 exits once it has shut down.
 fn count_failures_under_load(c: &mut Cluster, disrupt: impl Fn(&mut Cluster)) -> usize {
     const ROUNDS: usize = 120;
     for round in 0..ROUNDS {
@@ -127,7 +130,8 @@ fn requests_queued_during_failed_transfer_are_served() {
     assert_eq!((c.node(1).responses.pop(), c.node(1).take_acks(1)[0].0), (Some(ApiResponse::Done), OK));
 }
 
-/// Frames go the first way that has some, by this order of the nodes; if none has, a tick passes.
+/// Forwards frames in the first direction that has any, trying the nodes in `order`. Advances one tick if no frames are
+/// queued.
 fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {
     let directions = || order.into_iter().flat_map(|from| order.map(|to| (from, to)));
     let progressed = directions().any(|direction| {
@@ -141,7 +145,8 @@ fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {
     c.delayed.clear();
 }
 
-/// Milliseconds until alice, who waits for so many acks, has those and one more.
+/// Crashes `victim` and sends one more message. Returns the milliseconds until Alice has its ack and the `pending_acks`
+/// earlier ones.
 fn outage_ms(mut c: Cluster, owner: usize, victim: usize, pending_acks: usize) -> u64 {
     c.crash(victim);
     let (started, mut acks) = (c.time, Vec::new());
@@ -154,7 +159,8 @@ fn outage_ms(mut c: Cluster, owner: usize, victim: usize, pending_acks: usize) -
     (c.time - started) / MS
 }
 
-/// What a death costs after each step of the transfer of a slot, until its new leader leads the channel too.
+/// Steps through a slot transfer until node `to` also leads the channel. At each step, crashes `victim` in a copy of
+/// the cluster. Returns the outage for each step in milliseconds.
 fn outage_ms_per_step(mut c: Cluster, to: usize, victim: usize, order: [usize; 3]) -> Vec<u64> {
     let owner = (victim + 1) % 3;
     c.log_in(owner, 1, "alice");
@@ -162,7 +168,7 @@ fn outage_ms_per_step(mut c: Cluster, to: usize, victim: usize, order: [usize; 3
     c.node(0).feed_and_run(0, transfer_call(0, to as u16 + 1));
     let (channel, mut durations_ms) = (ChannelKey { id: compose("alice", "bob"), kind: 1 }, Vec::new());
     while !c.node(to).shards[0].as_ref().unwrap().view().leads_channel(&channel) {
-        assert!(durations_ms.len() < 100, "the transfer does not end");
+        assert!(durations_ms.len() < 100, "the transfer did not finish in 100 steps");
         durations_ms.push(outage_ms(c.clone(), owner, victim, durations_ms.len() / 8));
         if durations_ms.len().is_multiple_of(8) {
             c.node(owner).send(1, "bob", &durations_ms.len().to_string(), "text");
@@ -179,7 +185,7 @@ fn crash_at_any_transfer_step_recovers_without_timeout() {
         for (to, victim) in [1, 2].into_iter().flat_map(|to| [0, 1, 2].map(|victim| (to, victim))) {
             let durations_ms = outage_ms_per_step(c.clone(), to, victim, order);
             if durations_ms.iter().any(|ms| *ms > 200) {
-                slow.push(format!("to {to}, {victim} dies, order {order:?}: {durations_ms:?} ms"));
+                slow.push(format!("target {to}, crashed node {victim}, order {order:?}: {durations_ms:?} ms"));
             }
         }
     }

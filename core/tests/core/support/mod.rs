@@ -1,4 +1,5 @@
-//! A node of one or more shards in memory: clients that speak frames, one disk, mail and writes that wait when told to.
+//! The test harness. [`Node`] runs one or more shards in memory with one shared disk and simulated clients. Tests can
+//! hold writes, loads and shard messages to control the order of events.
 
 #![allow(dead_code)]
 
@@ -20,10 +21,12 @@ use wukong_proto::{Connect, Decoder, Flags, Frame, ReasonCode, Send, Setting, Te
 
 pub use wukong_core::store::MemoryStore as Disk;
 
+/// One second in nanoseconds.
 pub const SECOND: u64 = 1_000_000_000;
+/// The wall clock at the first boot, in Unix milliseconds.
 pub const START_WALL_MS: u64 = 1_700_000_000_000;
 
-/// A disk of which some rows cannot be read.
+/// A view of the disk on which reads of keys with `unreadable_prefix` fail.
 struct FaultyDiskView<'a> {
     disk: Cow<'a, Disk>,
     unreadable_prefix: Option<&'a (Family, Vec<u8>)>,
@@ -52,53 +55,58 @@ impl Snapshot for FaultyDiskView<'_> {
     }
 }
 
-/// A connection as its client sees it.
+/// The client side of a connection.
 #[derive(Clone)]
 struct Client {
     shard: usize,
     decoder: Decoder,
     inbox: Vec<Frame>,
-    /// What a JSON-RPC client was told; none of a binary one.
+    /// The documents that a JSON-RPC client has received. `None` for a binary protocol client.
     documents: Option<Vec<Bytes>>,
-    /// Bytes written to it that it has not taken: see [`Node::drain_socket`].
+    /// Bytes written to the client since the last [`Node::drain_socket`].
     unread_bytes: u32,
 }
 
-/// All shards of one node.
+/// All shards of one node, with their disk, clock and clients.
 #[derive(Clone)]
 pub struct Node {
+    /// The shards. A shard that has not booted is `None`.
     pub shards: Vec<Option<Shard>>,
     pub config: ShardConfig,
     pub store: StoreId,
     pub incarnation: u64,
     pub disk: Disk,
     pub now: Now,
-    /// Writes are kept until [`Node::sync_next_write`], in the order in which they started.
+    /// If true, writes stay in `held_writes` until [`Node::sync_next_write`] or [`Node::release_writes`] completes
+    /// them.
     pub hold_writes: bool,
+    /// Writes that have not completed, as (shard, operation, batch), oldest first.
     pub held_writes: VecDeque<(usize, OpId, WriteBatch)>,
-    /// Loads are kept until [`Node::complete_next_load`].
+    /// If true, loads stay in `loads` until the test completes them, for example with [`Node::complete_next_load`].
     pub hold_loads: bool,
+    /// Loads that have not completed, as (shard, operation, load), oldest first.
     pub loads: VecDeque<(usize, OpId, Load)>,
-    /// What a held load answers: the store as of its start, not of its completion.
+    /// If true, a load sees the store as it was when the load started, not when it completes.
     pub evaluate_loads_early: bool,
     early_results: BTreeMap<(usize, OpId), Completion>,
-    /// Mail is kept until [`Node::deliver_shard_msg`]; otherwise it travels at once.
+    /// If true, shard messages stay in `shard_msgs` until [`Node::deliver_shard_msg`] delivers them.
     pub hold_shard_msgs: bool,
+    /// Undelivered shard messages by (source shard, target shard).
     pub shard_msgs: BTreeMap<(usize, usize), VecDeque<ShardMsg>>,
-    /// Ranges that were read: where each begins and ends.
+    /// The key ranges of all completed range queries, as (column family, from, to).
     pub scanned_ranges: Vec<(Family, Bytes, Bytes)>,
-    /// Rows of this family and key prefix cannot be read.
+    /// Reads fail for keys in this column family that start with this prefix.
     pub unreadable_prefix: Option<(Family, Vec<u8>)>,
-    /// Frames for other nodes, in the order in which they left.
+    /// Outgoing frames with their target nodes, oldest first.
     pub peer_frames: VecDeque<(NodeId, Bytes)>,
-    /// Nodes whose link is to be closed.
+    /// Nodes whose link a shard has asked to reset.
     pub link_resets: Vec<NodeId>,
     clients: BTreeMap<u64, Client>,
     pub closed: BTreeMap<u64, CloseReason>,
     pub responses: Vec<ApiResponse>,
-    /// Calls to the outside that nobody has answered, with their shards.
+    /// Hook calls that the test has not completed, as (shard, id, call).
     pub hook_calls: VecDeque<(usize, HookId, HookCall)>,
-    /// Persists started.
+    /// Number of writes started.
     pub persists: usize,
 }
 
@@ -110,11 +118,11 @@ impl Node {
     pub fn new(config: ShardConfig) -> Self {
         let mut n = Self::unstarted(Disk::default(), 1, config, START_WALL_MS);
         n.boot_all();
-        assert!(n.is_ready(), "every shard is ready once its slots lead");
+        assert!(n.is_ready(), "every shard must be ready after boot");
         n
     }
 
-    /// A node none of whose shards has started.
+    /// Creates a node without booting any shard.
     pub fn unstarted(disk: Disk, incarnation: u64, config: ShardConfig, wall_ms: u64) -> Self {
         Self {
             shards: (0..config.shards).map(|_| None).collect(),
@@ -145,7 +153,7 @@ impl Node {
 
     pub fn boot(&mut self, shard: usize) {
         let boot = BootInfo { store: self.store, incarnation: Incarnation(self.incarnation) };
-        // Another one for each process, so that elections do not always end the same.
+        // Vary the jitter by process, so that elections do not always have the same winner.
         let process_salt = (16 * self.store.0 as u8) ^ (self.incarnation as u8).wrapping_mul(37);
         let jitter = [(101 + shard as u8).wrapping_add(process_salt); 32];
         let seed = Seed { keys: [1 + shard as u8; 32], jitter };
@@ -162,14 +170,14 @@ impl Node {
         self.shards.iter().all(|s| s.as_ref().is_some_and(|s| s.view().is_ready()))
     }
 
-    /// The same disk after a crash: writes that were held are lost.
+    /// Boots a new incarnation on the same disk. Held writes are lost.
     pub fn crash_and_restart(self) -> Self {
         let mut n = Self::unstarted(self.disk, self.incarnation + 1, self.config, self.now.wall.0);
         n.boot_all();
         n
     }
 
-    /// Hands in an input and drains nothing: the shell may hand in many before it drains.
+    /// Passes an input to a shard without draining its outputs. The runtime may also pass many inputs before it drains.
     pub fn feed(&mut self, shard: usize, input: Input) {
         if let Some(s) = &mut self.shards[shard] {
             s.handle(self.now, input);
@@ -181,7 +189,7 @@ impl Node {
         self.run_until_idle();
     }
 
-    /// Drains everything that is not held back.
+    /// Executes outputs, due timers and all work that is not held, until nothing is left.
     pub fn run_until_idle(&mut self) {
         loop {
             let mut progressed = false;
@@ -227,7 +235,7 @@ impl Node {
     fn handle_output(&mut self, s: usize, output: Output) {
         match output {
             Output::Write { conn, frames } => {
-                let c = self.clients.get_mut(&conn.0).expect("an open connection");
+                let c = self.clients.get_mut(&conn.0).expect("the connection must have been opened");
                 for f in frames {
                     c.unread_bytes += f.len() as u32;
                     if let Some(documents) = &mut c.documents {
@@ -271,12 +279,12 @@ impl Node {
         }
     }
 
-    /// Answers the oldest load. It sees every write started before it.
+    /// Completes the oldest load. Returns false if there is none. A load sees every write that started before it.
     pub fn complete_next_load(&mut self) -> bool {
         self.complete_load_at(0)
     }
 
-    /// Answers any load.
+    /// Completes the load at `index` in `loads`. Returns false if there is none.
     pub fn complete_load_at(&mut self, index: usize) -> bool {
         let Some((s, op, load)) = self.loads.remove(index) else {
             return false;
@@ -292,7 +300,7 @@ impl Node {
         true
     }
 
-    /// The store cannot answer what was asked.
+    /// Fails all held loads with an I/O error.
     pub fn fail_loads(&mut self) {
         for (s, op, _) in core::mem::take(&mut self.loads) {
             self.feed(s, Input::Completed { op, completion: Completion::Loaded(Err(StoreFault::Io)) });
@@ -309,15 +317,15 @@ impl Node {
         Completion::Loaded(execute_load(&FaultyDiskView { disk, unreadable_prefix }, load))
     }
 
-    /// Lets the oldest held write become durable.
+    /// Makes the oldest held write durable.
     pub fn sync_next_write(&mut self) {
-        let (s, op, batch) = self.held_writes.pop_front().expect("a held write");
+        let (s, op, batch) = self.held_writes.pop_front().expect("a write must be held");
         self.disk.write(&batch);
         let completion = Completion::Persisted(Ok(()));
         self.feed_and_run(s, Input::Completed { op, completion });
     }
 
-    /// Everything held becomes durable together, and so does what follows.
+    /// Makes all held writes durable at once and stops holding writes.
     pub fn release_writes(&mut self) {
         self.hold_writes = false;
         for (s, op, batch) in core::mem::take(&mut self.held_writes) {
@@ -337,14 +345,14 @@ impl Node {
         true
     }
 
-    /// Delivers the oldest mail from one shard to another.
+    /// Delivers the oldest shard message from shard `from` to shard `to`. Returns whether a message was delivered.
     pub fn deliver_shard_msg(&mut self, from: usize, to: usize) -> bool {
         let delivered = self.shards[to].is_some() && self.feed_shard_msg(from, to);
         self.run_until_idle();
         delivered
     }
 
-    /// Time passes on every shard at once.
+    /// Advances the clock of all shards by `ns` nanoseconds in one step.
     pub fn advance(&mut self, ns: u64) {
         self.now.mono.0 += ns;
         self.now.wall.0 += ns / 1_000_000;
@@ -354,7 +362,7 @@ impl Node {
         self.run_until_idle();
     }
 
-    /// Seconds pass one at a time while every open client pings.
+    /// Advances time in steps of one second. Every open client sends a PING every 20 s, and the PONGs are discarded.
     pub fn idle_for_secs(&mut self, seconds: u64) {
         for s in 0..seconds {
             if s % 20 == 0 {
@@ -370,7 +378,7 @@ impl Node {
         }
     }
 
-    /// The client closes its socket.
+    /// Closes the connection from the client side.
     pub fn close(&mut self, conn: u64) {
         let shard = self.clients[&conn].shard;
         self.closed.insert(conn, CloseReason::PeerDisconnect);
@@ -397,7 +405,7 @@ impl Node {
         self.feed_and_run(shard, Input::ConnOpened { conn: ConnId(conn), transport, peer });
     }
 
-    /// What a JSON-RPC client was told since.
+    /// Takes the documents written to a JSON-RPC client since the last call.
     pub fn take_documents(&mut self, conn: u64) -> Vec<Bytes> {
         self.clients.get_mut(&conn).and_then(|c| c.documents.as_mut()).map(std::mem::take).unwrap_or_default()
     }
@@ -409,13 +417,14 @@ impl Node {
         self.feed_and_run(shard, Input::ConnReceived { conn, bytes });
     }
 
-    /// Connects on `shard`; `conn` must be unique over the node.
+    /// Opens a connection on `shard` and sends a CONNECT. `conn` must be unique within the node.
     pub fn connect(&mut self, shard: usize, conn: u64, uid: &str, device: &str) {
         self.open(shard, conn);
         let frame = connect_frame(uid, device, "");
         self.send_bytes(conn, &frame);
     }
 
+    /// Connects and asserts that the login succeeds immediately.
     pub fn log_in(&mut self, shard: usize, conn: u64, uid: &str) {
         self.connect(shard, conn, uid, "dev");
         match self.take_frames(conn).as_slice() {
@@ -433,14 +442,15 @@ impl Node {
         self.clients.get_mut(&conn).map(|c| std::mem::take(&mut c.inbox)).unwrap_or_default()
     }
 
-    /// The client takes what was written so far; without this nothing is ever taken.
+    /// Reports to the shard that the client has read all bytes written so far. Without this call, the connection's
+    /// output buffer only grows.
     pub fn drain_socket(&mut self, conn: u64) {
-        let c = self.clients.get_mut(&conn).expect("an open connection");
+        let c = self.clients.get_mut(&conn).expect("the connection must have been opened");
         let (shard, bytes) = (c.shard, std::mem::take(&mut c.unread_bytes));
         self.feed_and_run(shard, Input::ConnDrained { conn: ConnId(conn), bytes });
     }
 
-    /// SENDACKs written since: (reason, seq, message id). Other frames are dropped.
+    /// Takes the new SENDACKs as (reason, seq, message id). Other frames are dropped.
     pub fn take_acks(&mut self, conn: u64) -> Vec<(ReasonCode, u64, i64)> {
         self.take_frames(conn)
             .iter()
@@ -451,7 +461,7 @@ impl Node {
             .collect()
     }
 
-    /// RECVs written since: (seq, dup). Other frames are dropped.
+    /// Takes the new RECVs as (seq, DUP flag). Other frames are dropped.
     pub fn take_recvs(&mut self, conn: u64) -> Vec<(u64, bool)> {
         self.take_frames(conn)
             .iter()
@@ -462,6 +472,7 @@ impl Node {
             .collect()
     }
 
+    /// Starts an API call on `shard` and runs until idle. Returns the newest response, or `None` if there is none yet.
     pub fn call_on_shard(&mut self, shard: usize, request: ApiRequest) -> Option<ApiResponse> {
         let call = CallId(1);
         self.feed_and_run(shard, Input::Call { call, request });
@@ -470,9 +481,10 @@ impl Node {
 
     pub fn call(&mut self, request: ApiRequest) -> ApiResponse {
         let shard = request.target_shard(self.config.slots, self.config.shards);
-        self.call_on_shard(usize::from(shard.0), request).expect("an answer")
+        self.call_on_shard(usize::from(shard.0), request).expect("the call must complete immediately")
     }
 
+    /// Returns the messages between `uid` and `peer` as (seq, payload).
     pub fn history(&mut self, uid: &str, peer: &str) -> Vec<(u64, String)> {
         let query = MessageSync {
             login_uid: uid.into(),
@@ -493,19 +505,19 @@ impl Node {
         self.shards.iter().flatten().map(|s| s.view().channels()).sum()
     }
 
-    /// The counter `name`, summed over all running shards. Panics if there is no such counter.
+    /// Returns the counter `name`, summed over all running shards. Panics if there is no such counter.
     pub fn counter(&self, name: &str) -> u64 {
         let counters = self.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
         let values = counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value);
-        values.reduce(|a, b| a + b).unwrap_or_else(|| panic!("no counter {name}"))
+        values.reduce(|a, b| a + b).unwrap_or_else(|| panic!("unknown counter {name}"))
     }
 
-    /// The shard that owns a key.
+    /// Returns the index of the shard that hosts the slot of `key`.
     pub fn shard_for_key(&self, key: &str) -> usize {
         usize::from(shard_of(slot_of(key, self.config.slots), self.config.shards).0)
     }
 
-    /// A uid whose authority is `shard`.
+    /// Returns a uid that starts with `prefix` and whose authority is `shard`.
     pub fn uid_on_shard(&self, shard: usize, prefix: &str) -> String {
         (0..).map(|i| format!("{prefix}{i}")).find(|u| self.shard_for_key(u) == shard).unwrap()
     }
@@ -538,22 +550,22 @@ pub fn send_frame_with_seq(client_seq: u32, to: &str, msg_no: &str, payload: &st
     encode_to_bytes(Send { client_seq, ..plain_send(to, msg_no, payload) })
 }
 
-/// A SEND to a group.
+/// Encodes a SEND to a group, with `msg_no` as its payload.
 pub fn group_send(to: &str, msg_no: &str) -> BytesMut {
     encode_to_bytes(Send { channel_type: 2, ..plain_send(to, msg_no, msg_no) })
 }
 
-/// A SEND that is not stored.
+/// Encodes a SEND that is delivered but not stored.
 pub fn transient_send(to: &str, msg_no: &str) -> BytesMut {
     encode_to_bytes(Send { flags: Flags::NO_PERSIST, ..plain_send(to, msg_no, "x") })
 }
 
-/// A SEND that expires after so many seconds; 0 = never.
+/// Encodes a SEND that expires after `expire` seconds, or never if `expire` is 0.
 pub fn expiring_send(to: &str, msg_no: &str, expire: u32) -> BytesMut {
     encode_to_bytes(Send { expire, ..plain_send(to, msg_no, "x") })
 }
 
-/// A SEND that claims to be encrypted, and is not.
+/// Encodes a SEND that is marked as encrypted but has a plaintext payload.
 pub fn undecryptable_send(to: &str, msg_no: &str) -> BytesMut {
     encode_to_bytes(Send { setting: Setting::default(), ..plain_send(to, msg_no, "x") })
 }

@@ -1,4 +1,4 @@
-//! A repository in a folder.
+//! The repository backend for a directory in the local file system.
 
 use crate::repository::FileStore;
 use crate::{Result, limits, random_name};
@@ -10,10 +10,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use wukong_storage::file::sync_dir;
 
-/// It is made with the first file.
+/// The root directory of a repository. It is created when the first file is written.
 pub struct LocalDir(pub PathBuf);
 
 impl LocalDir {
+    /// Runs `work` on the absolute form of `path`, and adds the operation and the path to any error.
     fn with_path<T>(&self, operation: &str, path: &str, work: impl FnOnce(&Path) -> io::Result<T>) -> Result<T> {
         let path = self.0.join(path);
         let result = std::path::absolute(&path).and_then(|path| work(&path));
@@ -44,7 +45,7 @@ impl FileStore for LocalDir {
     }
 
     fn put(&self, path: &str, content: Bytes) -> Result<()> {
-        // Two workers may write the same object at once.
+        // The temporary name is random because two workers may write the same object concurrently.
         let extension = format!("{}.tmp", random_name()?);
         self.with_path("write", path, |path| {
             let missing = Vec::from_iter(parent(path).ancestors().take_while(|dir| !dir.exists()));
@@ -53,7 +54,7 @@ impl FileStore for LocalDir {
             let mut file = File::create(&tmp_path)?;
             file.write_all(&content)?;
             file.sync_all()?;
-            // A server on this machine has better use for the memory. It is only advice.
+            // Leave the page cache to a server on the same host. This is only a hint, so a failure is ignored.
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
             fs::rename(tmp_path, path)?;
             missing.into_iter().chain([path]).try_for_each(|created| sync_dir(parent(created)))
@@ -74,7 +75,7 @@ impl FileStore for LocalDir {
                 let name = entry.file_name().to_string_lossy().into_owned();
                 names.extend(not_found_as_none(entry.metadata())?.map(|metadata| (name, metadata.len())));
                 if names.len() > limits::DIR_ENTRIES_MAX {
-                    return Err(io::Error::other("it holds too many files. Begin another repository"));
+                    return Err(io::Error::other("the directory has too many files. Start a new repository"));
                 }
             }
             Ok(names)

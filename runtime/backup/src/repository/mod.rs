@@ -1,4 +1,8 @@
-//! Where backups are kept (docs/operations/backup.md, "What a repository holds").
+//! The backup repository: a local directory or an S3 prefix that stores backups (docs/operations/backup.md).
+//!
+//! Each backup has a manifest in `backups/`, which references one catalog per slot. A catalog references the objects
+//! that hold the slot's rows and messages. Objects are stored in `objects/` under their content hash and are shared
+//! between backups.
 
 mod local_dir;
 mod s3;
@@ -20,47 +24,58 @@ use wukong_util::limits::SLOTS;
 use wukong_util::sync::lock;
 use wukong_util::time_format::rfc3339;
 
-/// Of manifests and of all that they name.
+/// The format version of manifests and of the objects that they reference.
 pub const FORMAT: u32 = 1;
 const BACKUPS_DIR: &str = "backups";
 const OBJECTS_DIR: &str = "objects";
+/// The file that lists the latest catalog of each slot. The next backup reuses their packs.
 const LATEST_PATH: &str = "state/latest";
+/// The file that holds the token of the current `WriteLock`.
 const OWNER_PATH: &str = "state/owner";
-const REMEDY: &str = "Use another backup, and take the next one with --full";
+const REMEDY: &str = "Use another backup, and create the next one with --full";
 
-/// Files by their paths, each of which is a folder and a name.
+/// A storage backend for repository files. Paths have the form `directory/name`.
 pub trait FileStore: Sync {
+    /// Returns the file's contents, or `None` if the file does not exist.
     fn get(&self, path: &str) -> Result<Option<Bytes>>;
-    /// Durably, and whole or not at all.
+    /// Writes a file atomically and durably.
     fn put(&self, path: &str, content: Bytes) -> Result<()>;
+    /// Deletes a file. A missing file is not an error.
     fn delete(&self, path: &str) -> Result<()>;
-    /// The names in a folder, with their sizes.
+    /// Returns the name and the size in bytes of each file in a directory.
     fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>>;
 }
 
-/// A file that is named by its SHA-256, and holds a block of LZ4.
+/// A reference to a repository file that contains one LZ4 block.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
+    /// The file name, which is the SHA-256 of the compressed contents in hex.
     name: String,
+    /// The compressed size in bytes.
     pub bytes: u64,
+    /// The uncompressed size in bytes.
     unpacked: usize,
 }
 
-/// Messages, and the list of which they are.
+/// A batch of messages from one slot.
 #[derive(Serialize, Deserialize)]
 pub struct Pack {
+    /// The encoded message rows.
     pub messages: Object,
+    /// A `Vec<MessageRun>` that lists the channels and seqs in `messages`.
     pub runs: Object,
 }
 
-/// What a backup has of one slot.
+/// The index of one slot's data in a backup.
 #[derive(Serialize, Deserialize)]
 pub struct Catalog {
-    /// With `applied`, the end of the slot's log.
+    /// The epoch of the last entry in the slot's log.
     pub epoch: Epoch,
+    /// The index of the last entry in the slot's log. The rows in `tables` include all entries up to it.
     pub applied: u64,
+    /// The total number of messages in `packs`.
     pub messages: u64,
-    /// Rows of `meta`; heads, dirty rows, marks and senders of channels.
+    /// The objects that hold the slot's `meta` rows and each channel's head, dirty flag, epoch markers and sender rows.
     pub tables: Vec<Object>,
     pub packs: Vec<Pack>,
 }
@@ -71,27 +86,33 @@ impl Catalog {
     }
 }
 
-/// A backup. It is written last, so one that was interrupted has none.
+/// The file that describes one backup. It is written last, so an interrupted backup has no manifest.
 #[derive(Serialize, Deserialize)]
 pub struct Manifest {
     pub(crate) format: u32,
+    /// The backup's number and UTC time, for example `12-20270131T020000Z`.
     pub name: String,
-    /// Of the server.
+    /// The version of the server that was backed up.
     pub version: String,
+    /// The id of the source cluster in hex.
     pub(crate) cluster: String,
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub(crate) taken_ms: u64,
-    /// Up to when message ids were reserved.
+    /// The timestamp up to which message ids were reserved, in milliseconds since the Unix epoch.
     pub(crate) reserved_ms: u64,
+    /// The total number of messages in all slots.
     pub messages: u64,
-    /// Of its objects, most of which it may share with other backups.
+    /// The total compressed size of the backup's objects. Most of them may be shared with other backups.
     pub bytes: u64,
+    /// The contents of the `PLUGINS` file, if the server has one.
     pub(crate) plugins: Option<Object>,
-    /// The catalogs.
+    /// The catalog of each slot, indexed by slot id.
     pub(crate) slots: Vec<Object>,
 }
 
 impl Manifest {
-    /// Tells it also from a backup of the same name in another repository.
+    /// Returns the name plus a hash of the catalogs. The hash distinguishes backups with the same name in different
+    /// repositories.
     pub(crate) fn identity(&self) -> String {
         let digest = self.slots.iter().fold(Sha256::new(), |digest, catalog| digest.chain_update(&catalog.name));
         format!("{} ({:.12x})", self.name, digest.finalize())
@@ -106,33 +127,45 @@ fn content_hash(content: &[u8]) -> String {
     format!("{:x}", Sha256::digest(content))
 }
 
-/// Backups are in the order of their numbers, whatever the clock did.
+/// Parses the number at the start of a backup name. Backups are ordered by this number, because the clock can go
+/// backwards.
 fn backup_number(name: &str) -> Option<u32> {
     name.strip_suffix('Z')?.split_once('-').filter(|(_, time)| time.len() == "20270131T020000".len())?.0.parse().ok()
 }
 
-/// See the module.
+/// A local directory or an S3 prefix that stores backups.
 pub struct Repository {
     files: Box<dyn FileStore>,
+    /// The path or URL, for error messages.
     location: String,
 }
 
 impl Repository {
-    /// `place` is a folder, or `s3://BUCKET/PREFIX`.
+    /// Opens the repository at `location`, which is a directory path or `s3://BUCKET/PREFIX`. Does not access the
+    /// repository yet.
+    ///
+    /// # Errors
+    /// Fails if `location` is empty or has another URL scheme, or if the `AWS_*` environment variables are missing or
+    /// invalid.
     pub fn open(location: &str) -> Result<Self> {
-        let files: Box<dyn FileStore> =
-            match location.split_once("://") {
-                None if !location.is_empty() => Box::new(LocalDir(location.into())),
-                Some(("s3", rest)) => Box::new(S3::from_environment(rest)?),
-                _ => return Err(
-                    "a repository is a folder or s3://BUCKET/PREFIX; the address of a store goes into AWS_ENDPOINT_URL"
+        let files: Box<dyn FileStore> = match location.split_once("://") {
+            None if !location.is_empty() => Box::new(LocalDir(location.into())),
+            Some(("s3", rest)) => Box::new(S3::from_environment(rest)?),
+            _ => {
+                return Err(
+                    "the repository must be a directory or s3://BUCKET/PREFIX. To use another S3 endpoint, set \
+                     AWS_ENDPOINT_URL"
                         .into(),
-                ),
-            };
+                );
+            }
+        };
         Ok(Self { files, location: location.trim_end_matches('/').to_owned() })
     }
 
-    /// Of its backups, the oldest first.
+    /// Returns the names of all completed backups, oldest first.
+    ///
+    /// # Errors
+    /// Fails if the repository cannot be listed.
     pub fn backup_names(&self) -> Result<Vec<String>> {
         let mut names =
             Vec::from_iter(self.files.list(BACKUPS_DIR)?.into_keys().filter(|name| backup_number(name).is_some()));
@@ -145,30 +178,37 @@ impl Repository {
         Ok(format!("{next}-{:.15}Z", rfc3339(taken_ms).replace(['-', ':'], "")))
     }
 
-    /// The backup of this name or number, or else the newest.
+    /// Returns the manifest of the backup whose name or number is `selector`, or of the newest backup if `selector` is
+    /// `None`.
+    ///
+    /// # Errors
+    /// Fails if no backup matches, or if its manifest cannot be read.
     pub fn find(&self, selector: Option<&str>) -> Result<Manifest> {
         let is_match = |name: &String| {
             selector.is_none_or(|selector| selector == name || selector.parse().ok() == backup_number(name))
         };
         let Some(name) = self.backup_names()?.into_iter().rfind(is_match) else {
-            let (location, description) = (&self.location, selector.unwrap_or("that was finished"));
+            let (location, description) = (&self.location, selector.unwrap_or("that is complete"));
             return Err(format!(
-                "{location} holds no backup {description}. `wukongim backup list` shows what a repository holds"
+                "{location} has no backup {description}. Run `wukongim backup list` to see the available backups"
             ));
         };
         self.read_manifest(&name)
     }
 
-    /// The backup of one of [`Self::names`].
+    /// Reads the manifest of the backup `name`, as returned by [`Self::backup_names`].
+    ///
+    /// # Errors
+    /// Fails if the manifest is missing or corrupt, or has an unsupported format.
     pub fn read_manifest(&self, name: &str) -> Result<Manifest> {
         let path = format!("{BACKUPS_DIR}/{name}");
         let content = self.get_required(&path)?;
         let text = String::from_utf8_lossy(&content);
         let body = text.rfind("crc ").map(|at| &text[..at]).filter(|body| append_checksum(body) == text);
         let manifest = serde_json::from_str::<Manifest>(body.ok_or_else(|| self.corruption_error(&path))?).ok();
-        manifest
-            .filter(|manifest| manifest.format == FORMAT && manifest.slots.len() == usize::from(SLOTS))
-            .ok_or_else(|| format!("backup {name} has another format. Use the version that took it, or a later one"))
+        manifest.filter(|manifest| manifest.format == FORMAT && manifest.slots.len() == usize::from(SLOTS)).ok_or_else(
+            || format!("backup {name} has an unsupported format. Use the version that created it, or a later one"),
+        )
     }
 
     fn get_required(&self, path: &str) -> Result<Bytes> {
@@ -176,10 +216,10 @@ impl Repository {
     }
 
     fn corruption_error(&self, path: &str) -> String {
-        format!("{}/{path} is damaged. {REMEDY}", self.location)
+        format!("{}/{path} is corrupt. {REMEDY}", self.location)
     }
 
-    /// Checked and unpacked.
+    /// Reads an object, verifies its hash and decompresses it.
     pub(crate) fn get(&self, object: &Object) -> Result<Bytes> {
         let path = format!("{OBJECTS_DIR}/{}", object.name);
         let content = self.get_required(&path)?;
@@ -194,14 +234,20 @@ impl Repository {
             .map_err(|_| self.corruption_error(&format!("{OBJECTS_DIR}/{}", object.name)))
     }
 
-    /// Removes all but the newest backups, and each object that these do not need. Says how many backups and bytes went.
-    /// Before a backup goes, `check` is shown the newest one and the names of those that would.
+    /// Deletes all but the newest `keep` backups, and every object that the remaining backups do not reference. Returns
+    /// the number of backups and the number of object bytes deleted.
+    ///
+    /// If there are backups to delete, `check` is first called with the newest manifest and the names of those backups.
+    ///
+    /// # Errors
+    /// Fails without deleting anything if the repository has no backup, if a remaining backup is missing an object, or
+    /// if `check` fails. Stops with an error if I/O fails or another backup or prune starts.
     pub fn prune(
         &self,
         keep: NonZeroUsize,
         check: impl FnOnce(&Manifest, &[String]) -> Result<()>,
     ) -> Result<(usize, u64)> {
-        // Without a backup this may be no repository at all.
+        // A location without any backup may not be a repository, so do not modify it.
         self.find(None)?;
         let write_lock = WriteLock::acquire(self)?;
         let (mut unused, names) = (self.files.list(OBJECTS_DIR)?, self.backup_names()?);
@@ -219,14 +265,14 @@ impl Repository {
         }
         if let Some(name) = referenced.iter().find(|name| unused.remove(*name).is_none()) {
             return Err(format!(
-                "nothing was pruned, because a backup that would stay lacks {OBJECTS_DIR}/{name}. {REMEDY}"
+                "nothing was pruned, because a backup to be kept is missing {OBJECTS_DIR}/{name}. {REMEDY}"
             ));
         }
         if let Some(newest) = retained.last().filter(|_| !old.is_empty()) {
             check(&self.read_manifest(newest)?, old)
                 .map_err(|reason| format!("nothing was pruned, because {reason}"))?;
         }
-        // Manifests first: whenever this is killed, the backups that are listed are whole.
+        // Delete manifests first, so that every listed backup is complete even if the process is killed.
         for (dir, name) in
             old.iter().map(|name| (BACKUPS_DIR, name)).chain(unused.keys().map(|name| (OBJECTS_DIR, name)))
         {
@@ -237,7 +283,10 @@ impl Repository {
     }
 }
 
-/// The right to change a repository. Whoever began last has it, so a command that is killed leaves no lock behind.
+/// Exclusive permission to modify a repository.
+///
+/// The command that started last takes over the lock, so a killed command never leaves a stale lock. The previous
+/// holder fails at its next `check`.
 struct WriteLock<'a> {
     repository: &'a Repository,
     token: Bytes,
@@ -249,12 +298,13 @@ impl<'a> WriteLock<'a> {
         repository.files.put(OWNER_PATH, token.clone()).map(|()| Self { repository, token })
     }
 
+    /// Fails if another command has taken over the lock.
     fn check(&self) -> Result<()> {
         if self.repository.files.get(OWNER_PATH)?.is_some_and(|owner| owner == self.token) {
             return Ok(());
         }
         Err(format!(
-            "another backup or prune has begun in {}, so this one ends. Run one at a time",
+            "another backup or prune has started in {}, so this one was aborted. Run only one at a time",
             self.repository.location
         ))
     }
@@ -264,14 +314,16 @@ impl<'a> WriteLock<'a> {
 pub struct BackupWriter<'a> {
     repository: &'a Repository,
     write_lock: WriteLock<'a>,
-    /// The objects that are relied on, with their sizes.
+    /// The name and compressed size of each object that can be reused without writing it again.
     existing_objects: Mutex<BTreeMap<String, u64>>,
-    /// The newest catalog of each slot, also of a backup that was interrupted. Without it only work is lost.
+    /// The latest catalog of each slot, possibly from an interrupted backup. Only an optimization: without it, messages
+    /// are copied again.
     latest_catalogs: Mutex<BTreeMap<u16, Object>>,
     bytes_written: AtomicU64,
 }
 
 impl<'a> BackupWriter<'a> {
+    /// Takes the write lock and starts a backup. If `full` is true, existing objects are not reused.
     pub fn start(repository: &'a Repository, full: bool) -> Result<Self> {
         let write_lock = WriteLock::acquire(repository)?;
         let existing_objects = Mutex::new(if full { BTreeMap::new() } else { repository.files.list(OBJECTS_DIR)? });
@@ -289,7 +341,8 @@ impl<'a> BackupWriter<'a> {
         lock(&self.existing_objects).get(&object.name) == Some(&object.bytes)
     }
 
-    /// What an earlier backup wrote. If it cannot be read, this one does without it.
+    /// Reads an object from an earlier backup. Returns `None` if the object is missing or unreadable, in which case it
+    /// is not reused.
     pub fn get_previous<T: DeserializeOwned>(&self, object: &Object) -> Option<T> {
         let value = self.contains(object).then(|| self.repository.get_value(object).ok())?;
         if value.is_none() {
@@ -305,10 +358,14 @@ impl<'a> BackupWriter<'a> {
             .map_or_else(Vec::new, |catalog| catalog.packs)
     }
 
+    /// Compresses `content` and stores it as an object, unless an identical object exists.
     pub fn put(&self, content: &[u8]) -> Result<Object> {
         let compressed = lz4_flex::block::compress(content);
         if content.len().max(compressed.len()) > limits::FILE_BYTES_MAX {
-            return Err(format!("an object of {} bytes is more than a restore would read", content.len()));
+            return Err(format!(
+                "an object of {} bytes exceeds the maximum size that a restore can read",
+                content.len()
+            ));
         }
         let object =
             Object { name: content_hash(&compressed), bytes: compressed.len() as u64, unpacked: content.len() };
@@ -325,7 +382,7 @@ impl<'a> BackupWriter<'a> {
         self.put(&postcard::to_allocvec(value).map_err(|e| e.to_string())?)
     }
 
-    /// A slot is done.
+    /// Stores the catalog of a finished slot, and records it so that the next backup can reuse its packs.
     pub fn put_catalog(&self, slot: SlotId, catalog: &Catalog) -> Result<Object> {
         let (object, mut latest_catalogs) = (self.put_value(catalog)?, lock(&self.latest_catalogs));
         if !catalog.packs.is_empty() && latest_catalogs.insert(slot.0, object.clone()).as_ref() != Some(&object) {
@@ -337,11 +394,11 @@ impl<'a> BackupWriter<'a> {
         Ok(object)
     }
 
-    /// From now on the backup exists. Says how many bytes were written for it.
+    /// Completes the backup by writing its manifest. Returns the number of object bytes written for the backup.
     pub fn finish(self, manifest: &Manifest, catalogs: &[Catalog]) -> Result<u64> {
         let files = &self.repository.files;
         self.write_lock.check()?;
-        // A prune that has lost its claim may have been about to remove one more.
+        // A prune that lost the lock to this backup may still have deleted one more object.
         *lock(&self.existing_objects) = files.list(OBJECTS_DIR)?;
         if let Some(missing) =
             catalogs.iter().flat_map(Catalog::objects).chain(manifest.objects()).find(|o| !self.contains(o))
@@ -353,7 +410,8 @@ impl<'a> BackupWriter<'a> {
             &path,
             append_checksum(&(serde_json::to_string_pretty(manifest).map_err(|e| e.to_string())? + "\n")).into(),
         )?;
-        // A prune that has begun in between may have missed the manifest, or may keep no other. So it stays, and is not called whole.
+        // A prune that started since the last check may have missed this manifest and deleted its objects, or may have
+        // kept only this backup. So leave the manifest in place, but do not report success.
         self.write_lock.check().map_err(|reason| format!("{reason}, and verify backup {}", manifest.name))?;
         Ok(self.bytes_written.into_inner())
     }

@@ -1,4 +1,4 @@
-//! A repository in a bucket of S3, or of a store that speaks its protocol.
+//! The repository backend for Amazon S3 and S3-compatible object stores.
 
 use crate::repository::FileStore;
 use crate::workers::with_retry;
@@ -18,10 +18,10 @@ use tokio::runtime::{Builder, Runtime};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// See the module.
+/// A blocking S3 client that stores files under one key prefix in a bucket.
 pub struct S3 {
     bucket: Bucket,
-    /// Empty, or with a slash at its end.
+    /// The key prefix. Either empty or ends with a slash.
     prefix: String,
     credentials: Credentials,
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -33,9 +33,9 @@ fn first_env_var(names: [&str; 2]) -> Option<String> {
 }
 
 fn connector(has_tls: bool) -> Result<HttpsConnector<HttpConnector>> {
-    #[allow(deprecated, reason = "as for webhooks")]
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but the providers that do build too slowly")]
     let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-    let tls = tls.with_safe_default_protocol_versions().map_err(|e| format!("TLS cannot be set up: {e}"))?;
+    let tls = tls.with_safe_default_protocol_versions().map_err(|e| format!("failed to set up TLS: {e}"))?;
     let tls = match has_tls {
         true => tls.with_native_roots().map_err(|e| format!("{e}. Install ca-certificates, or set SSL_CERT_FILE"))?,
         false => tls.with_root_certificates(RootCertStore::empty()),
@@ -48,26 +48,28 @@ fn connector(has_tls: bool) -> Result<HttpsConnector<HttpConnector>> {
 }
 
 impl S3 {
-    /// `place` is `BUCKET/PREFIX`. The rest is in the variables that Amazon's own tools read.
+    /// Creates a client for `location`, which has the form `BUCKET/PREFIX`. Credentials, region and endpoint come from
+    /// the standard `AWS_*` environment variables.
     pub fn from_environment(location: &str) -> Result<Self> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let prefix = prefix.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
         let credentials =
-            Credentials::from_env().ok_or("a bucket needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+            Credentials::from_env().ok_or("an S3 repository requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
         let region = first_env_var(["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
         let endpoint = first_env_var(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
         let style = match std::env::var("AWS_S3_ADDRESSING_STYLE").as_deref() {
             Ok("virtual") => UrlStyle::VirtualHost,
-            // Amazon's certificates do not cover a name with dots.
+            // Amazon's wildcard certificates do not match bucket names that contain dots.
             Err(_) if endpoint.is_none() && !name.contains('.') => UrlStyle::VirtualHost,
             Ok("path") | Err(_) => UrlStyle::Path,
-            Ok(_) => return Err("AWS_S3_ADDRESSING_STYLE is path or virtual".to_owned()),
+            Ok(_) => return Err("AWS_S3_ADDRESSING_STYLE must be `path` or `virtual`".to_owned()),
         };
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")).parse().ok();
         let bucket =
             endpoint.filter(|_| !name.is_empty()).and_then(|url| Bucket::new(url, style, name.to_owned(), region).ok());
-        let bucket =
-            bucket.ok_or("give s3://BUCKET/PREFIX, and in AWS_ENDPOINT_URL an address like https://HOST:PORT")?;
+        let bucket = bucket.ok_or(
+            "invalid S3 location: use s3://BUCKET/PREFIX, and a URL like https://HOST:PORT in AWS_ENDPOINT_URL",
+        )?;
         let client = Client::builder(TokioExecutor::new()).build(connector(bucket.base_url().scheme() == "https")?);
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| e.to_string())?;
         Ok(Self { bucket, prefix, credentials, client, runtime })
@@ -94,7 +96,9 @@ impl S3 {
         tokio::time::timeout(limits::S3_REQUEST_TIMEOUT, round_trip).await?
     }
 
-    /// `None`: there is no such key. No error shows the signed address, which is as good as the credentials for a while.
+    /// Signs and sends a request with retries. Returns the response body, or `None` if the key does not exist.
+    ///
+    /// Errors never include the presigned URL, because it grants access until it expires.
     fn call<'a, A: S3Action<'a>>(&self, action: &A, body: &Bytes) -> Result<Option<Bytes>> {
         let (method, url) = (A::METHOD.to_str(), action.sign(limits::S3_SIGNATURE_TTL));
         let is_retryable = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
@@ -105,7 +109,7 @@ impl S3 {
         let description = format!("{method} {}{}", url.origin().ascii_serialization(), url.path());
         let (status, response) = outcome.map_err(|e| {
             let cause = std::iter::successors(Some(&*e as &dyn Error), |&e| e.source()).last().unwrap_or(&*e);
-            format!("{description}: {cause}. Is AWS_ENDPOINT_URL right?")
+            format!("{description}: {cause}. Check AWS_ENDPOINT_URL")
         })?;
         if status.is_success() {
             return Ok(Some(response));
@@ -114,8 +118,8 @@ impl S3 {
         match response.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or("no code") {
             "NoSuchKey" if method != "PUT" => Ok(None),
             code => Err(format!(
-                "{description}: {status} ({code:.64}). The bucket has to exist in AWS_REGION, and the key needs the rights to list, get, put \
-                 and delete"
+                "{description}: {status} ({code:.64}). The bucket must exist in AWS_REGION, and the access key needs \
+                 list, get, put and delete permissions"
             )),
         }
     }
@@ -145,13 +149,13 @@ impl FileStore for S3 {
             }
             let response = self.call(&action, &Bytes::new())?.unwrap_or_default();
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&response))
-                .map_err(|e| format!("the list of {prefix} is not understood: {e}. Is AWS_ENDPOINT_URL right?"))?;
+                .map_err(|e| format!("failed to parse the S3 listing of {prefix}: {e}. Check AWS_ENDPOINT_URL"))?;
             names.extend(page.contents.iter().filter_map(|o| Some((o.key.strip_prefix(&prefix)?.to_owned(), o.size?))));
             next_token = page.next_continuation_token;
             if next_token.is_none() {
                 return Ok(names);
             }
         }
-        Err(format!("{prefix} holds too many files. Begin another repository"))
+        Err(format!("{prefix} has too many files. Start a new repository"))
     }
 }

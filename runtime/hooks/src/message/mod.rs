@@ -1,4 +1,5 @@
-//! Stored messages as JSON: the message object (http-api 2.7) and what carries it.
+//! The JSON form of stored messages (http-api 2.7), and of the pages and conversations that contain them. Webhooks and
+//! the HTTP API share these types.
 
 pub mod stream;
 
@@ -20,7 +21,7 @@ struct Header {
     sync_once: u8,
 }
 
-/// The message object.
+/// A stored message in upstream's JSON format (http-api 2.7).
 #[derive(Debug, Serialize)]
 pub struct Message<'a> {
     header: Header,
@@ -31,8 +32,9 @@ pub struct Message<'a> {
     #[serde(flatten)]
     stream: StreamFields<'a>,
     message_seq: u64,
-    /// Empty for the system uid.
+    /// The sender's uid. [`Message::new`] leaves it empty for the system user.
     pub from_uid: &'a str,
+    /// The channel id as clients see it. In a person channel, this is the uid of one participant.
     pub channel_id: &'a str,
     channel_type: u8,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -43,6 +45,8 @@ pub struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
+    /// Creates the JSON form of `record`, without stream fields. `stored_id` is the channel id as stored, such as
+    /// `alice@bob` for a person channel.
     #[must_use]
     pub fn new(record: &'a Record, stored_id: &'a str, channel_type: u8) -> Self {
         let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
@@ -68,11 +72,14 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Appends the JSON of [`Self::new`] without its closing brace. Every message comes this way to a webhook, where escaping the names of
-    /// members and the base64 was the larger part of the work.
+    /// Appends the message as JSON without the closing brace, so that the caller can add fields. The fields are those
+    /// of [`Self::new`].
+    ///
+    /// Every message of a `msg.notify` webhook is encoded here. The JSON is written by hand because serde spent most of
+    /// its time escaping the field names and the base64 payload.
     ///
     /// # Errors
-    /// None that is known: all is written to memory.
+    /// Not expected to fail, because it only writes to memory.
     pub fn write_unclosed(out: &mut Vec<u8>, record: &Record, stored_id: &Text, channel_type: u8) -> io::Result<()> {
         fn write_field(out: &mut Vec<u8>, prefix: &str, value: impl Serialize) -> serde_json::Result<()> {
             out.extend_from_slice(prefix.as_bytes());
@@ -107,13 +114,15 @@ impl<'a> Message<'a> {
         Ok(())
     }
 
-    /// With a person channel named as this one of its two names it, whoever sent the message.
+    /// Sets `channel_id` as seen by the user `uid`. In a person channel, that is the other participant, regardless of
+    /// who sent the message.
     #[must_use]
     pub fn for_viewer(self, uid: &str, stored_id: &'a str) -> Self {
         Self { channel_id: display_channel_id(stored_id, self.channel_type, uid), ..self }
     }
 
-    /// The same with what became of it, if events may have followed. `full`: with all that they add up to.
+    /// Like [`Self::new`], but adds the stream fields if `events` has an entry for the message. If `with_snapshots` is
+    /// `true`, they include the snapshot of each lane.
     #[must_use]
     pub fn with_events(
         record: &'a Record,
@@ -128,8 +137,10 @@ impl<'a> Message<'a> {
     }
 }
 
-/// The `channel_id` member: of a person channel the part that is not the sender, and the second one when neither is;
-/// for a message of the system the user. Other ids are shown as stored.
+/// Returns the value of the `channel_id` field.
+///
+/// In a person channel, this is the participant who is not the sender, or the second participant if neither is the
+/// sender. An empty `from_uid` means the system user. Other channel ids are returned as stored.
 fn display_channel_id<'a>(stored_id: &'a str, channel_type: u8, from_uid: &str) -> &'a str {
     match split(stored_id) {
         Some((first, second)) if channel_type == channel_type::PERSON => {
@@ -140,7 +151,8 @@ fn display_channel_id<'a>(stored_id: &'a str, channel_type: u8, from_uid: &str) 
     }
 }
 
-/// [`display_channel_id`] of bytes, but for one difference: in `msg.notify` the reference names a note to self by its stored id.
+/// Like [`display_channel_id`], but for `msg.notify` and on bytes. The one difference matches upstream: a message from
+/// a user to themselves keeps the stored channel id.
 fn notify_channel_id<'a>(stored_id: &'a [u8], channel_type: u8, from_uid: &[u8]) -> &'a [u8] {
     let mut parts = stored_id.split(|byte| *byte == b'@');
     match (parts.next(), parts.next(), parts.next()) {
@@ -152,7 +164,8 @@ fn notify_channel_id<'a>(stored_id: &'a [u8], channel_type: u8, from_uid: &[u8])
     }
 }
 
-/// Appends UTF-8 as a string of JSON. Most names need neither a check nor an escape.
+/// Appends `prefix`, then `text` as a JSON string. Most ids are printable ASCII, which is copied without UTF-8
+/// validation or escaping.
 fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_json::Result<()> {
     out.extend_from_slice(prefix.as_bytes());
     if !text.iter().fold(true, |plain, byte| plain & matches!(byte, b' '..=b'~') & !matches!(byte, b'"' | b'\\')) {
@@ -164,8 +177,10 @@ fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_jso
     Ok(())
 }
 
-/// The caller's `client_msg_no`, or a new one (http-api 2.6). It is made by the node that takes the call, so that this node can send the
-/// message again when the channel's leader dies.
+/// Returns `client_msg_no`, or a generated one if it is blank (http-api 2.6).
+///
+/// The node that receives the API call generates the value, so that it can resend the message without creating a
+/// duplicate if the channel's leader fails.
 #[must_use]
 pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
     if client_msg_no.trim().is_empty() {
@@ -175,7 +190,7 @@ pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
     }
 }
 
-/// Answer of `/channel/messagesync`.
+/// The response body of `/channel/messagesync`.
 #[derive(Debug, Serialize)]
 pub struct Page<'a> {
     start_message_seq: u64,
@@ -193,10 +208,11 @@ impl<'a> From<&'a MessagePage> for Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    /// How the text of a page without messages ends.
+    /// The end of a serialized page, after the last message.
     pub const JSON_SUFFIX: &'static str = "]}";
 
-    /// `full`: with all that events add up to.
+    /// Creates the JSON form of `page`. If `with_snapshots` is `true`, streamed messages include the snapshot of each
+    /// lane.
     #[must_use]
     pub fn new(page: &'a MessagePage, with_snapshots: bool) -> Self {
         let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
@@ -214,7 +230,7 @@ impl<'a> Page<'a> {
     }
 }
 
-/// Element of the answer of `/conversation/sync`.
+/// One conversation in the response of `/conversation/sync`.
 #[derive(Debug, Serialize)]
 pub struct ConversationItem<'a> {
     channel_id: &'a str,
@@ -225,7 +241,8 @@ pub struct ConversationItem<'a> {
     last_client_msg_no: &'a str,
     offset_msg_seq: i64,
     readed_to_msg_seq: u64,
-    /// Nanoseconds of the newest message's timestamp; should the clock have been put back, of what goes on rising.
+    /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the steady clock, so
+    /// it does not decrease when the wall clock is set back.
     version: i64,
     recents: Vec<Message<'a>>,
 }
@@ -320,13 +337,13 @@ mod tests {
         assert_eq!(displayed("a", "a@b", 1), pair("a", "b"));
         assert_eq!(displayed("b", "a@b", 1), pair("b", "a"));
         assert_eq!(displayed("a", "a@a", 1), pair("a", "a"));
-        // Neither part is the sender: the second.
+        // If neither participant is the sender, the second one is shown.
         assert_eq!(displayed("x", "a@b", 1), pair("x", "b"));
-        // The system's messages name the user, wherever it stands in the id.
+        // A system message shows the user, in either position of the stored id.
         assert_eq!(displayed(SYSTEM_UID, "a@____system", 1), pair("", "a"));
         assert_eq!(displayed(SYSTEM_UID, "____system@a", 1), pair("", "a"));
         assert_eq!(displayed("a", "a@____system", 1), pair("a", SYSTEM_UID));
-        // Person command channels, groups.
+        // A person command channel, then groups.
         assert_eq!(displayed("b", "a@b____cmd", 1), pair("b", "b____cmd"));
         assert_eq!(displayed("a", "g@1", 2), pair("a", "g@1"));
         assert_eq!(displayed(SYSTEM_UID, "g", 2), pair("", "g"));

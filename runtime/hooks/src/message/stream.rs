@@ -1,4 +1,5 @@
-//! What events made of a message, as members of its object (http-api 2.7, 5.4), and as rows of their own (5.3).
+//! The JSON form of message events: the stream fields of a message object (http-api 2.7, 5.4) and the rows of
+//! `/message/eventsync` (http-api 5.3).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,12 +9,12 @@ use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_api::tables::events::FINISH_LANE;
 use wukong_proto::events::parse_text;
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The members that only messages with the stream bit have.
+/// The JSON fields that only messages with the stream bit have. The default value serializes to no fields.
 #[derive(Debug, Default, Serialize)]
 pub struct StreamFields<'a> {
     #[serde(skip_serializing_if = "is_zero")]
@@ -71,7 +72,8 @@ fn snapshot(lane: &Lane) -> Option<&RawValue> {
 }
 
 impl<'a> StreamFields<'a> {
-    /// `full`: with the snapshots of all keys.
+    /// Summarizes the events of one message. If `with_snapshots` is `true`, the summary includes the snapshot of each
+    /// lane.
     #[must_use]
     pub fn new(client_msg_no: &'a str, events: &'a MessageEvents, with_snapshots: bool) -> Self {
         let lanes: Vec<&Lane> = events.lanes.iter().filter(|lane| *lane.key != *FINISH_LANE).collect();
@@ -94,7 +96,7 @@ impl<'a> StreamFields<'a> {
         };
         let hint = SyncHint { client_msg_no, from_msg_event_seq: 0 };
         let stream = Self { event_meta: Some(meta), event_sync_hint: Some(hint), ..Self::default() };
-        // Older clients know one text, and whether it is over.
+        // Older clients only read the text and the end state of the `main` lane, from the top-level fields.
         let Some(main) = events.lane("main") else { return stream };
         let data = parse_text(&main.snapshot).map_or_else(|| main.snapshot.clone(), |text| text.into_bytes());
         Self {
@@ -107,7 +109,7 @@ impl<'a> StreamFields<'a> {
     }
 }
 
-/// A row of `/message/eventsync`.
+/// One row in the response of `/message/eventsync`: the latest event of a lane.
 #[derive(Debug, Serialize)]
 pub struct EventRow<'a> {
     msg_event_seq: u64,

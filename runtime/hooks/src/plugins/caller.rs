@@ -1,4 +1,5 @@
-//! The hooks that the shards call: Send, PersistAfter and Receive (backend-integration 4.2 to 4.4).
+//! Translates the shards' hook calls into the plugin hooks `Send`, `PersistAfter` and `Receive` (backend-integration
+//! 4.2 to 4.4).
 
 use super::conn::{CallError, CloseReason, PluginConn};
 use super::proto::{Conn, Message, MessageBatch, RecvPacket, SendPacket, is_visible_to_plugins};
@@ -15,11 +16,12 @@ use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
 use wukong_util::sync::lock;
 
-/// Kinds of messages without an answer.
+/// The type of the one-way message for the `PersistAfter` hook.
 const PERSIST_AFTER: u32 = 2;
+/// The type of the one-way message for the `Receive` hook.
 const RECEIVE: u32 = 3;
 
-/// Gives the same answer to every call.
+/// A caller that returns the same result for every call.
 pub struct FixedResultCaller(pub HookResult);
 
 impl HookCaller for FixedResultCaller {
@@ -28,7 +30,7 @@ impl HookCaller for FixedResultCaller {
     }
 }
 
-/// Calls the plugin with this number, on whichever connection it has.
+/// A caller for one plugin. It looks up the plugin's current connection for each call.
 pub struct PluginCaller {
     pub plugins: Arc<Plugins>,
     pub plugin_no: String,
@@ -52,6 +54,8 @@ fn not_connected() -> HookResult {
 }
 
 impl PluginCaller {
+    /// Runs the plugin's `Send` hook. If the plugin is not connected, the message is allowed unless the plugin is
+    /// listed in `plugin.failClosed`.
     async fn check_send(&self, message: SendCheck) -> Result<HookResult, CallError> {
         self.plugins.wait_until(|state| !state.pending_startup.contains(&self.plugin_no)).await;
         let options = &self.plugins.options;
@@ -62,15 +66,18 @@ impl PluginCaller {
         let response = conn.request("/plugin/send", &send_packet(&message).encode_to_vec(), timeout).await;
         match &response {
             Ok(_) | Err(CallError::Failed(_)) => *lock(&conn.last_send_response_at) = Some(Instant::now()),
-            // One that answers about other messages is only slow. It stays, or users could get past it by keeping it busy.
+            // A plugin that recently responded for other messages is slow, not hung. Keep it connected, or users could
+            // bypass it by overloading it.
             Err(CallError::Timeout)
                 if lock(&conn.last_send_response_at).is_some_and(|at| at.elapsed() < timeout / 2) => {}
             Err(error) => {
                 if matches!(error, CallError::Timeout) {
                     conn.close(CloseReason::Fault(format!(
-                        "it hangs: Send gave no answer within {timeout:?} (plugin.timeout)"
+                        "the plugin hangs: Send did not respond within {timeout:?} (plugin.timeout)"
                     )));
                 }
+                // Only one message fails per lost connection. The others are handled as if the plugin were not
+                // connected.
                 if !conn.claim_first_failure() {
                     return Ok(fallback());
                 }
@@ -82,7 +89,7 @@ impl PluginCaller {
     async fn notify(&self, feed: Feed, items: &[HookItem]) -> Result<HookResult, CallError> {
         let records = self.plugins.records();
         let Some(plugin) = records.installed.get(&self.plugin_no).filter(|plugin| plugin.receiver == feed.to) else {
-            // It was uninstalled.
+            // The plugin was uninstalled, so discard the items.
             return Ok(HookResult::Accepted);
         };
         let Some(conn) = self.plugins.serving_conn(&self.plugin_no) else { return Ok(not_connected()) };
@@ -95,7 +102,7 @@ impl PluginCaller {
 }
 
 fn send_packet(message: &SendCheck) -> SendPacket {
-    // Also for a back end's message: plugins take it for granted.
+    // Plugins expect `conn` to be set, even for a message that a backend sent.
     let mut conn = Conn { uid: message.from_uid.to_string(), ..Conn::default() };
     if let Some(device) = &message.device {
         conn.conn_id = connection_id(device.conn) as i64;

@@ -1,7 +1,9 @@
-//! Plugins in a cluster: each node runs its own processes, and all have the same configurations and bindings.
+//! Replicates plugin configurations and bindings across a cluster, and forwards HTTP requests to plugins on other
+//! nodes. Each node runs its own plugin processes.
 //!
-//! A change first learns what a majority knows, so it comes after all that were answered. It is answered when every linked node has it on
-//! disk. A node that was away gets it from any other as soon as they are linked.
+//! Before a node makes a change, it fetches the state from a majority, so the change is ordered after all acknowledged
+//! changes. The change is acknowledged when every connected node has it on disk. A node that was disconnected receives
+//! it from any other node after it reconnects.
 
 use super::proto::{ForwardHttpReq, HttpResponse};
 use super::records::PluginRecords;
@@ -20,11 +22,12 @@ use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 #[derive(Debug, Serialize, Deserialize)]
 #[allow(clippy::enum_variant_names, reason = "the variant names are the wire format")]
 pub enum PluginRpc {
-    /// Response: the node's plugin configurations and bindings, if they are newer than this version.
+    /// Fetches the node's plugin configurations and bindings. The response is `None` if this version already covers
+    /// them.
     PluginFetch(VersionVector),
-    /// Carries the sender's plugin configurations and bindings.
+    /// Sends the sender's plugin configurations and bindings, for the node to merge.
     PluginChanges(SharedState),
-    /// `/plugin/httpForward`.
+    /// Forwards a `/plugin/httpForward` request, encoded as protobuf, to a plugin on the node.
     PluginRoute(Base64Bytes),
 }
 
@@ -34,7 +37,10 @@ impl Rpc for PluginRpc {
     }
 }
 
-/// The answers of all nodes that are still linked afterwards, which have to make a majority with this one.
+/// Sends `request` to all connected nodes and returns their responses.
+///
+/// Fails if the call fails for a node that is still connected, or if the responding nodes and the local node are not a
+/// majority.
 async fn call_quorum<T: DeserializeOwned + Send + 'static>(
     cluster: &Arc<Cluster>,
     request: PluginRpc,
@@ -48,7 +54,7 @@ async fn call_quorum<T: DeserializeOwned + Send + 'static>(
         }
     }
     if 2 * (responses.len() + 1) <= cluster.nodes().len() {
-        return Err("no majority of the nodes answers".to_owned());
+        return Err("no majority of the nodes responded".to_owned());
     }
     Ok(responses)
 }
@@ -58,7 +64,7 @@ fn unpack<T: Message + Default>(packed: &Base64Bytes) -> Result<T, String> {
 }
 
 impl Plugins {
-    /// Changes what `key` names at all nodes, and hands a configuration to the plugins that run.
+    /// Applies a change to the entry `key` on all nodes. A changed configuration is also sent to the running plugin.
     pub(super) async fn apply_change(
         self: &Arc<Self>,
         key: EntryKey,
@@ -72,8 +78,9 @@ impl Plugins {
         let updates =
             call_quorum::<Option<SharedState>>(cluster, PluginRpc::PluginFetch(self.records().shared.version.clone()))
                 .await;
-        let updates = updates
-            .map_err(|reason| format!("nothing was changed: {reason}. See `wukongim cluster status`, and try again"))?;
+        let updates = updates.map_err(|reason| {
+            format!("nothing was changed: {reason}. Check `wukongim cluster status` and try again")
+        })?;
         for shared in updates.into_iter().flatten() {
             self.merge(shared).await?;
         }
@@ -82,26 +89,29 @@ impl Plugins {
         let broadcast = call_quorum::<()>(cluster, PluginRpc::PluginChanges(self.records().shared.clone()));
         let (broadcast_result, push_result) = tokio::join!(broadcast, self.push_config(&key));
         broadcast_result.map_err(|reason| {
-            format!("it is stored at this node, and the others get it as soon as they can: {reason}")
+            format!(
+                "the change is stored on this node and will be replicated when the other nodes are reachable: {reason}"
+            )
         })?;
         push_result
     }
 
-    /// This node's copy, if it knows more than `version`.
+    /// Returns this node's shared state if it has changes that `version` does not cover.
     #[must_use]
     pub fn shared_state_if_newer(&self, version: &VersionVector) -> Option<SharedState> {
         let shared = &self.records().shared;
         shared.has_updates_for(version).then(|| shared.clone())
     }
 
-    /// Takes over the changes that another node knows, to the end even if the caller goes away.
+    /// Merges the shared state of another node, and sends changed configurations to the running plugins. The merge
+    /// completes even if the returned future is dropped.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Returns an error if the records cannot be written to disk or the server is shutting down.
     pub async fn merge(self: &Arc<Self>, shared: SharedState) -> Result<(), String> {
         let plugins = self.clone();
         let merge_task = async move {
-            // The same change may come from two nodes, and neither is answered before the plugin has it.
+            // The same change can arrive from two nodes. Neither call may return before the plugin has received it.
             let _guard = plugins.merge_lock.lock().await;
             let before = plugins.records();
             let merge = |records: &mut PluginRecords| {
@@ -113,7 +123,7 @@ impl Plugins {
                 if before.installed.get(plugin_no).is_none_or(|previous| previous.config_json() != plugin.config_json())
                     && let Err(reason) = plugins.push_config(&EntryKey::Config { no: plugin_no.clone() }).await
                 {
-                    tracing::warn!("the plugin {plugin_no} was configured at another node; {reason}");
+                    tracing::warn!(plugin = %plugin_no, error = %reason, "failed to apply replicated plugin config");
                 }
             }
             Ok(())
@@ -121,7 +131,10 @@ impl Plugins {
         tokio::spawn(merge_task).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
     }
 
-    /// Tells a node of all changes, again on each new link: the node that made one may have died before it had told everybody.
+    /// Sends the shared state to `node` after every change and after every reconnect. Never returns.
+    ///
+    /// All nodes do this, because the node that made a change can crash before it has replicated the change to all
+    /// others.
     pub(super) async fn sync_to_node(self: Arc<Self>, cluster: Arc<Cluster>, node: NodeId) {
         self.wait_until(|state| !state.records.shared.is_empty()).await;
         let mut last_synced = None;
@@ -138,7 +151,7 @@ impl Plugins {
         }
     }
 
-    /// `/plugin/httpForward`.
+    /// Handles `/plugin/httpForward`: calls the `Route` hook of a plugin on this node or on another node.
     pub(super) async fn forward_http(&self, forward: ForwardHttpReq) -> Result<HttpResponse, String> {
         let Some(id) = u64::try_from(forward.to_node_id).ok().filter(|id| ![0, self.context.node_id].contains(id))
         else {
@@ -149,15 +162,17 @@ impl Plugins {
         };
         let target = self.context.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.find_remote_node(id)?)));
         let (cluster, node) =
-            target.ok_or_else(|| format!("there is no node {id}: /cluster/config names the nodes"))?;
+            target.ok_or_else(|| format!("node {id} does not exist: /cluster/config lists the nodes"))?;
         let packed = Base64Bytes::encode(&ForwardHttpReq { to_node_id: 0, ..forward }.encode_to_vec());
         unpack(&cluster.call(node, &PluginRpc::PluginRoute(packed)).await.map_err(|error| error.msg)?)
     }
 
-    /// The same for a plugin of another node.
+    /// Handles a `/plugin/httpForward` request that another node forwarded. The request and the response are encoded as
+    /// protobuf.
     ///
     /// # Errors
-    /// The plugin does not run here, or gives no answer.
+    /// Returns an error if the request is malformed, the plugin is not running on this node, or the call to the plugin
+    /// fails.
     pub async fn handle_forwarded_http(&self, request: &Base64Bytes) -> Result<Base64Bytes, String> {
         Ok(Base64Bytes::encode(&self.forward_http(unpack(request)?).await?.encode_to_vec()))
     }

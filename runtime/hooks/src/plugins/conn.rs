@@ -1,4 +1,5 @@
-//! A plugin's connection as other threads use it: requests, their answers, and its end.
+//! The thread-safe handle of a plugin connection. It queues frames, matches responses to requests and signals when the
+//! connection closes. The socket I/O is in `session.rs`.
 
 use super::{frame, limits, output};
 use bytes::Bytes;
@@ -10,25 +11,26 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use wukong_util::sync::lock;
 
-/// A frame, and who wants to know when it is written.
+/// An encoded frame, and an optional sender that is notified after the frame is written to the socket.
 pub type QueuedFrame = (Vec<u8>, Option<oneshot::Sender<()>>);
 
-/// Why a connection ended.
+/// The reason why a plugin connection closed.
 #[derive(Clone, Debug)]
 pub enum CloseReason {
-    /// One side closed it. The process may connect again.
+    /// Either side closed the connection. The process may reconnect.
     Closed,
-    /// The plugin hangs, floods, or breaks the protocol. Its process is ended.
+    /// The plugin hung, flooded the server or violated the protocol. The supervisor terminates its process.
     Fault(String),
 }
 
-/// Why a plugin gave no answer.
+/// The error of a call to a plugin.
 #[derive(Debug)]
 pub enum CallError {
-    /// It is not connected, or no longer.
+    /// The plugin is not connected, or it disconnected during the call.
     NotConnected,
+    /// The plugin did not respond before the timeout.
     Timeout,
-    /// It answered with an error, or with something that cannot be read.
+    /// The plugin returned an error or a malformed response.
     Failed(String),
 }
 
@@ -36,7 +38,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotConnected => "the plugin is not connected",
-            Self::Timeout => "the plugin did not answer in time",
+            Self::Timeout => "the plugin did not respond in time",
             Self::Failed(reason) => reason,
         })
     }
@@ -44,19 +46,20 @@ impl fmt::Display for CallError {
 
 impl From<prost::DecodeError> for CallError {
     fn from(e: prost::DecodeError) -> Self {
-        Self::Failed(format!("the plugin's answer cannot be read: {e}"))
+        Self::Failed(format!("failed to decode the plugin's response: {e}"))
     }
 }
 
-/// See the module.
+/// A shared handle to one plugin connection.
 pub struct PluginConn {
-    /// The plugin's number.
+    /// The plugin number from the connect frame, such as `wk.plugin.hello`.
     pub plugin_no: String,
-    /// When it last answered a Send.
+    /// The time of the last response to a `Send` hook, or `None` if there was none yet.
     pub last_send_response_at: Mutex<Option<Instant>>,
     write_queue: mpsc::Sender<QueuedFrame>,
     requests: Mutex<Requests>,
     close_reason: watch::Sender<Option<CloseReason>>,
+    /// Set after `/plugin/start` has succeeded and the warm-up delay has passed.
     ready: AtomicBool,
     stop_requested: watch::Sender<bool>,
     failure_reported: AtomicBool,
@@ -64,12 +67,14 @@ pub struct PluginConn {
 
 #[derive(Default)]
 struct Requests {
+    /// The number of requests sent, which is also the id of the last one.
     sent_count: u64,
     response_count: u64,
+    /// Senders for the response status and body, by request id.
     pending: HashMap<u64, oneshot::Sender<(u8, Bytes)>>,
 }
 
-/// Forgets a request however its caller goes away.
+/// Removes a pending request when dropped, so that a timeout or cancellation does not leak it.
 struct PendingRequestGuard<'a>(&'a PluginConn, u64);
 
 impl Drop for PendingRequestGuard<'_> {
@@ -98,7 +103,7 @@ impl PluginConn {
         )
     }
 
-    /// Whether it gets hooks.
+    /// Returns `true` if the plugin can receive hook calls: it has started, is connected and is not stopping.
     pub fn is_serving(&self) -> bool {
         self.ready.load(Ordering::SeqCst) && !*self.stop_requested.borrow() && self.is_open()
     }
@@ -111,7 +116,7 @@ impl PluginConn {
         self.ready.store(true, Ordering::SeqCst);
     }
 
-    /// It gets no more hooks, and is asked to stop.
+    /// Stops hook calls to the plugin and makes the session send `/stop`.
     pub fn request_stop(&self) {
         self.stop_requested.send_replace(true);
     }
@@ -120,7 +125,7 @@ impl PluginConn {
         let _ = self.stop_requested.subscribe().wait_for(|stop_requested| *stop_requested).await;
     }
 
-    /// The first reason counts.
+    /// Closes the connection. If it is already closed, the first reason is kept.
     pub fn close(&self, reason: CloseReason) {
         self.close_reason.send_modify(|current| *current = current.take().or(Some(reason)));
     }
@@ -135,17 +140,17 @@ impl PluginConn {
             .unwrap_or(CloseReason::Closed)
     }
 
-    /// True once: for the one message that the end of this connection costs.
+    /// Returns `true` on the first call only. This limits the messages that fail with a lost connection to one.
     pub fn claim_first_failure(&self) -> bool {
         !self.failure_reported.swap(true, Ordering::SeqCst)
     }
 
-    /// Writes a frame unless others wait in its way.
+    /// Queues a frame, or drops it if the write queue is full.
     pub fn try_write(&self, frame: Vec<u8>) {
         let _ = self.write_queue.try_send((frame, None));
     }
 
-    /// Returns when the frame is in the socket.
+    /// Queues a frame and waits until it is written to the socket.
     pub async fn write(&self, frame: Vec<u8>) -> Result<(), CallError> {
         let (written_tx, written_rx) = oneshot::channel();
         self.write_queue.send((frame, Some(written_tx))).await.map_err(|_| CallError::NotConnected)?;
@@ -182,7 +187,8 @@ impl PluginConn {
         PendingRequestGuard(self, requests.sent_count)
     }
 
-    /// Hands an answer to who waits for it; a late one is dropped. False: there are more answers than requests.
+    /// Passes a response to the waiting request. A late response is dropped. Returns `false` if the plugin sent more
+    /// responses than it received requests.
     pub fn on_response(&self, id: u64, status: u8, body: Bytes) -> bool {
         let mut requests = lock(&self.requests);
         if let Some(response_tx) = requests.pending.remove(&id) {

@@ -1,4 +1,5 @@
-//! The frames of `wkrpc` (backend-integration 3.2): those that a plugin sends are read, those of the server are written.
+//! The framing of `wkrpc`, the protocol between the server and plugins (backend-integration 3.2). Decodes the frames
+//! that a plugin sends and encodes the frames that the server sends.
 
 use super::limits::FRAME_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
@@ -11,12 +12,14 @@ const RESPONSE: u8 = 4;
 const HEARTBEAT: u8 = 5;
 const MESSAGE: u8 = 6;
 
-/// Statuses of a response.
+/// Response status: success.
 pub const OK: u8 = 0;
+/// Response status: the request failed, and the body is the error message.
 pub const ERROR: u8 = 1;
+/// Response status: the path is unknown.
 pub const NOT_FOUND: u8 = 2;
 
-/// What a plugin sends.
+/// A frame received from a plugin.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     Connect {
@@ -30,7 +33,7 @@ pub enum Frame {
         body: Bytes,
     },
     Heartbeat,
-    /// A connack or a message, which mean nothing to a server.
+    /// A connack or message frame. The server ignores both.
     Other,
 }
 
@@ -41,10 +44,11 @@ pub struct Request {
     pub body: Bytes,
 }
 
-/// Takes the first frame off `input`, if all of it is there. After an error the connection is of no use.
+/// Removes and returns the first frame of `input`, or returns `None` if the frame is incomplete. After an error, the
+/// connection must be closed.
 pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
     if !input.iter().zip(MAGIC).all(|(actual, expected)| actual == expected) {
-        return Err("it sent a frame that does not begin with WUKONG".to_owned());
+        return Err("the plugin sent a frame that does not start with WUKONG".to_owned());
     }
     let Some((&kind, mut rest)) = input.get(MAGIC.len()..).and_then(<[u8]>::split_first) else { return Ok(None) };
     if kind == HEARTBEAT {
@@ -53,10 +57,10 @@ pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
     }
     let Ok(length) = rest.try_get_u32().map(|length| length as usize) else { return Ok(None) };
     if length > FRAME_BYTES_MAX {
-        return Err(format!("it sent a frame of {length} bytes, and at most {FRAME_BYTES_MAX} are allowed"));
+        return Err(format!("the plugin sent a frame of {length} bytes; the limit is {FRAME_BYTES_MAX}"));
     }
     let Some(body) = rest.get(..length) else { return Ok(None) };
-    let frame = parse(kind, body).ok_or_else(|| format!("it sent a frame of type {kind} that cannot be read"))?;
+    let frame = parse(kind, body).ok_or_else(|| format!("the plugin sent a malformed frame of type {kind}"))?;
     let frame_len = input.len() - rest.len() + length;
     input.advance(frame_len);
     Ok(Some(frame))
@@ -82,13 +86,14 @@ fn read_string(body: &mut &[u8]) -> Option<String> {
     String::from_utf8(body.split_off(..length)?.to_vec()).ok()
 }
 
-/// A copy, so that what waits holds no more memory than it is counted with.
+/// Reads length-prefixed content. The content is copied, so that a queued request does not keep the whole read buffer
+/// alive and exceed its accounted size.
 fn read_content(body: &mut &[u8]) -> Option<Bytes> {
     let length = body.try_get_u32_le().ok()? as usize;
     body.get(..length).map(Bytes::copy_from_slice)
 }
 
-/// Every body is an id, some fields, and content behind its length.
+/// Encodes a frame. The body consists of the id, the type-specific `fields` and the length-prefixed `content`.
 fn encode(kind: u8, id: u64, fields: [&[u8]; 2], content: &[u8]) -> Vec<u8> {
     let (id, size) = (id.to_le_bytes(), (content.len() as u32).to_le_bytes());
     let length = (id.len() + fields[0].len() + fields[1].len() + size.len() + content.len()) as u32;

@@ -1,4 +1,5 @@
-//! What the shards are to tell and ask for the plugins that there are: Send is a checker, PersistAfter and Receive are feeds.
+//! Derives the shards' hook configuration from the installed plugins. The `Send` hook becomes an interceptor, and
+//! `PersistAfter` and `Receive` become feeds.
 
 use super::caller::{FixedResultCaller, PluginCaller};
 use super::records::MISSING_PLUGIN_RECEIVER;
@@ -15,7 +16,7 @@ use wukong_proto::Text;
 
 const NO_CHANNEL_TYPES: ChannelTypes = ChannelTypes::Only(Vec::new());
 
-/// Tells the hub.
+/// Registers a caller for each installed plugin with the hub, and publishes the hook configuration.
 pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
     let (hub, options, records) = (&plugins.context.hub, &plugins.options, &state.records);
     let mut config = HookConfig::default();
@@ -49,8 +50,8 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
             config.feeds.push(receive_feed_config(receiver, bots.keys().map(|uid| Text::from(uid.as_str())).collect()));
         }
     }
-    // A feed that just vanished would leave its debts on disk for good.
-    // In a cluster a plugin that is installed again has the same receiver.
+    // Keep the feeds of uninstalled plugins, without new items, so that their hook tasks are drained. Otherwise the
+    // tasks would stay on disk permanently. Skip reinstalled plugins: in a cluster they get the same receiver again.
     let is_reinstalled = |receiver: &Receiver| records.installed.values().any(|plugin| plugin.receiver == *receiver);
     for receiver in state
         .uninstalled
@@ -65,7 +66,8 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
     hub.configure(ConfigSource::Plugins, config);
 }
 
-/// `plugin.timeout` is kept by [`Calls`], which has to see it pass to know that a plugin hangs.
+/// Returns the interceptor settings for a plugin. The timeout is not `plugin.timeout`: [`PluginCaller`] enforces that
+/// one itself, because it must see the timeout expire to detect a hung plugin.
 fn interceptor(receiver: Receiver, fail_open: bool) -> Interceptor {
     let fail_open = if fail_open { ChannelTypes::ALL } else { NO_CHANNEL_TYPES };
     Interceptor { receiver, timeout: INTERCEPT_TIMEOUT, channel_types: ChannelTypes::ALL, fail_open }

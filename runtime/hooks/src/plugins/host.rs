@@ -1,4 +1,5 @@
-//! What plugins ask of the server (backend-integration 4.5).
+//! The API that the server offers to plugins: sending and reading messages, cluster information and streams
+//! (backend-integration 4.5).
 
 use super::proto::{
     BelongNodeBatchResp, BelongNodeResp, Channel, ChannelMessageBatchReq, ChannelMessageBatchResp, ChannelMessageReq,
@@ -20,14 +21,14 @@ use wukong_proto::{Flags, ReasonCode};
 
 const READ_MESSAGES_PATH: &str = "/channel/messages";
 
-/// The server as one connection sees it.
+/// Handles the requests of one plugin connection.
 pub struct HostApi {
     plugins: Arc<Plugins>,
     read_lock: tokio::sync::Mutex<()>,
     pub(super) streams: Mutex<OpenStreams>,
 }
 
-/// Calls a function with a decoded request, and encodes its answer.
+/// Decodes a request, calls `handler` and encodes the response.
 async fn call_handler<Req, Resp, F>(body: Bytes, handler: impl FnOnce(Req) -> F) -> Result<Vec<u8>, String>
 where
     Req: prost::Message + Default,
@@ -46,7 +47,7 @@ fn parse_channel_type(value: u32) -> Result<u8, String> {
 }
 
 fn unexpected_response() -> String {
-    "the core gave an answer of another call".to_owned()
+    "internal error: the shard returned an unexpected response type".to_owned()
 }
 
 pub fn to_send_request(message: SendReq) -> Result<SendRequest, String> {
@@ -77,12 +78,13 @@ impl HostApi {
         Self { plugins, read_lock: tokio::sync::Mutex::default(), streams: Mutex::default() }
     }
 
-    /// To be held until the answer is written: messages may be megabytes, so they are read for one request at a time.
+    /// Acquires the read lock if `path` reads messages. Hold the guard until the response is written: a response can be
+    /// several megabytes, so each connection reads for one request at a time.
     pub async fn lock_if_read(&self, path: &str) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         if path == READ_MESSAGES_PATH { Some(self.read_lock.lock().await) } else { None }
     }
 
-    /// `None`: there is no such path.
+    /// Handles one request and returns the encoded response. Returns `None` if the path is unknown.
     pub async fn handle_request(&self, path: &str, body: Bytes) -> Option<Result<Vec<u8>, String>> {
         Some(match path {
             "/message/send" => call_handler(body, |message| self.send_message(message)).await,
@@ -122,7 +124,7 @@ impl HostApi {
 
     async fn read_channels(&self, batch: ChannelMessageBatchReq) -> Result<ChannelMessageBatchResp, String> {
         if batch.channels.len() > limits::READ_CHANNELS_MAX {
-            return Err(format!("at most {} channels are read at once", limits::READ_CHANNELS_MAX));
+            return Err(format!("a request can read at most {} channels", limits::READ_CHANNELS_MAX));
         }
         let (mut channels, mut bytes_left) = (Vec::new(), limits::READ_BYTES_MAX);
         for request in batch.channels {
@@ -130,7 +132,8 @@ impl HostApi {
                 if request.limit == 0 { SYNC_MESSAGES_DEFAULT } else { SYNC_MESSAGES_MAX.min(request.limit.into()) }
                     as usize;
             let messages = self.read_messages(&request, limit, &mut bytes_left).await?;
-            // Plugins read on when they got `limit` messages.
+            // A plugin requests the next page only if it received `limit` messages, so lower `limit` when the response
+            // is truncated.
             let limit = if bytes_left == 0 { messages.len() } else { limit } as u32;
             let ChannelMessageReq { channel_id, channel_type, start_message_seq, .. } = request;
             channels.push(ChannelMessageResp { channel_id, channel_type, start_message_seq, limit, messages });
@@ -138,14 +141,15 @@ impl HostApi {
         Ok(ChannelMessageBatchResp { channels })
     }
 
-    /// Reads on past what is not for plugins, until there are `limit` messages or no more `room` for their bytes.
+    /// Reads messages until it has `limit` of them, `bytes_left` reaches zero or the channel ends. Messages that are
+    /// hidden from plugins are skipped and not counted.
     async fn read_messages(
         &self,
         request: &ChannelMessageReq,
         limit: usize,
         bytes_left: &mut usize,
     ) -> Result<Vec<Message>, String> {
-        // The core reads for somebody, and a chat of two only for one of them.
+        // The core reads on behalf of a user, and only a participant can read a person channel.
         let participants = channel::split(&request.channel_id).filter(|_| request.channel_type == u32::from(PERSON));
         let mut query = MessageSync {
             login_uid: participants.map_or(channel::SYSTEM_UID, |(first_uid, _)| first_uid).into(),
@@ -185,7 +189,7 @@ impl HostApi {
         }
     }
 
-    /// The node that leads each slot, or 0.
+    /// Returns the leader's node id for each slot, or 0 if the slot has no known leader.
     async fn slot_leaders(&self) -> Result<Vec<u64>, String> {
         let context = &self.plugins.context;
         let Some(cluster) = &context.cluster else { return Ok(vec![context.node_id; context.voters.len()]) };
@@ -219,12 +223,13 @@ impl HostApi {
         Ok(ClusterConfig { nodes, slots: slots.collect() })
     }
 
-    /// A channel belongs to the node whose plugins are told of it.
+    /// Groups channels by the node that leads their slot. The plugins on that node receive the hooks for these
+    /// channels.
     async fn group_by_node(&self, request: Channels) -> Result<BelongNodeBatchResp, String> {
         let (leaders, mut by_node) = (self.slot_leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
         for channel in request.channels {
             match leaders[usize::from(slot_of(&channel.channel_id, leaders.len() as u16).0)] {
-                0 => return Err(format!("{} has no leader at the moment: try again", channel.channel_id)),
+                0 => return Err(format!("channel {} currently has no leader: try again", channel.channel_id)),
                 node => by_node.entry(node).or_default().push(channel),
             }
         }

@@ -1,98 +1,111 @@
-//! Every size, count and time about plugins. docs/guide/plugins.md names those that their authors meet.
+//! Limits and timeouts for plugins. docs/guide/plugins.md lists the ones that affect plugin authors.
 
 use std::time::Duration;
 
 const KIB: usize = 1_024;
 const MIB: usize = KIB * KIB;
 
-/// Files that are run at once.
+/// Maximum number of plugin files that run at the same time.
 pub const PROCESSES_MAX: usize = 32;
-/// Open connections: a plugin may come again before its last one is closed.
+/// Maximum number of open connections. A plugin can reconnect before its previous connection is closed.
 pub const CONNECTIONS_MAX: usize = 2 * PROCESSES_MAX;
-/// Open files of all plugins: connections, a pipe and a handle for each process, the socket and the event loop.
+/// File descriptors reserved for plugins: the connections, a pipe and a handle per process, the listening socket and
+/// the event loop.
 pub const FILE_DESCRIPTORS: usize = CONNECTIONS_MAX + 2 * PROCESSES_MAX + 8;
-/// Plugins that are remembered.
+/// Maximum number of installed plugins.
 pub const INSTALLED_MAX: usize = 256;
-/// Bindings of all plugins together.
+/// Maximum total number of bindings of all plugins.
 pub const BINDINGS_MAX: usize = 10_000;
-/// Bytes of all configurations and bindings of a cluster, which travel in one piece.
+/// Maximum size in bytes of all configurations and bindings in a cluster. Nodes exchange them in a single RPC.
 pub const SHARED_STATE_BYTES_MAX: usize = 8 * MIB;
-/// Between two looks whether another node lacks some of them, and the pause after it could not be told.
+/// Interval between checks whether the shared state must be sent to another node.
 pub const SYNC_INTERVAL: Duration = Duration::from_millis(200);
+/// Backoff after sending the shared state to another node failed.
 pub const SYNC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// Bytes of a plugin's number.
+/// Maximum length of a plugin number in bytes.
 pub const PLUGIN_NO_BYTES_MAX: usize = 128;
-/// Bytes of what a plugin says of itself, and of its configuration.
+/// Maximum size in bytes of a plugin's `PluginInfo`, and of its configuration.
 pub const INFO_BYTES_MAX: usize = 64 * KIB;
-/// Bytes of the path of a unix socket, on macOS; Linux takes four more.
+/// Maximum length of a Unix socket path in bytes. This is the macOS limit; Linux allows four more.
 pub const SOCKET_PATH_MAX: usize = 103;
 
-/// Between two looks at the directory, and the same until it has had a plugin.
+/// Interval between scans of the plugin directory.
 pub const SCAN_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between scans of the plugin directory until the first plugin appears.
 pub const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two looks whether the shards serve.
+/// Interval between checks whether the shards are ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A file that has not changed for so long is complete.
+/// Time that a file must stay unchanged before it is considered completely written.
 pub const FILE_STABLE_DELAY: Duration = Duration::from_secs(1);
-/// The pause before a plugin is started again doubles from the first to the second. One that ran for as long as that begins anew.
+/// Initial backoff before a failed plugin is restarted. It doubles after each failure.
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum restart backoff. The backoff is reset when a process has run for at least this long.
 pub const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// A process has so long to say `/plugin/start`, also after it lost its connection.
+/// Time in which a process must call `/plugin/start`, after it starts or loses its connection.
 pub const PROCESS_START_TIMEOUT: Duration = Duration::from_secs(60);
-/// A connection has so long for that.
+/// Timeout for each handshake step of a new connection: the connect frame, then `/plugin/start`.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The PDK applies its configuration and runs `Setup` after `/plugin/start`, and does not say when it is done. Hooks wait so long.
+/// Delay between `/plugin/start` and the first hook call. In this time, upstream's plugin development kit (PDK) applies
+/// the configuration and runs `Setup`. It does not signal when it is done.
 pub const WARM_UP_DELAY: Duration = Duration::from_millis(100);
-/// After a start of the server, messages wait so long for the plugins that checked them before.
+/// Maximum time after a server start for which messages wait for installed plugins with a `Send` hook to connect.
 pub const STARTUP_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// From `/stop` to SIGTERM, and from that to SIGKILL.
+/// Maximum time between the `/stop` request to a plugin and SIGTERM.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between SIGTERM and SIGKILL.
 pub const TERMINATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Messages are kept for a plugin that has neither a file nor a connection for so long: it may be being replaced.
+/// Time for which new messages are still queued for a plugin that has neither a file nor a connection. An operator may
+/// be replacing the file.
 pub const ABSENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The most that `plugin.timeout` counts as. It must be over before the core's limit for all checkers is.
+/// Upper bound for `plugin.timeout`. It must be shorter than the core's total timeout for all interceptors.
 pub const SEND_TIMEOUT_MAX: Duration = Duration::from_millis(4_500);
-/// For an answer of Route or PersistAfter, and for reading one frame.
+/// Timeout for a response to `Route` or `PersistAfter`, and for the plugin to read one frame.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// For an answer to a new configuration.
+/// Timeout for the response to a configuration update.
 pub const CONFIG_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Nobody waits longer for the answer of a bot.
+/// Max retry age for the `Receive` hook. A user does not wait longer than this for a bot's reply.
 pub const RECEIVE_RETRY_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// The longest pause of a feed. Asking whether a plugin is back costs next to nothing.
+/// Maximum retry backoff of a plugin feed. It is short because checking whether a plugin has reconnected is cheap.
 pub const FEED_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Bytes of the body of a frame that a plugin sends, and of an HTTP request to it.
+/// Maximum body size in bytes of a frame from a plugin, and of an HTTP request to a plugin.
 pub const FRAME_BYTES_MAX: usize = 4 * MIB;
-/// Headers of an answer of Route.
+/// Maximum number of headers in a `Route` response.
 pub const HEADERS_MAX: usize = 256;
-/// Bytes of the body of a plugin's request.
+/// Maximum body size in bytes of a request from a plugin.
 pub const REQUEST_BYTES_MAX: usize = MIB;
-/// Frames that wait to be written to a plugin.
+/// Capacity of a connection's write queue, in frames.
 pub const WRITE_QUEUE_MAX: usize = 16;
-/// Requests of a plugin that wait, and their bytes. More is a flood.
+/// Maximum number of queued requests per plugin. A plugin that exceeds it is terminated for flooding.
 pub const QUEUED_REQUESTS_MAX: usize = 4_096;
+/// Maximum total size in bytes of a plugin's queued requests. A plugin that exceeds it is terminated for flooding.
 pub const QUEUED_REQUEST_BYTES_MAX: usize = 32 * MIB;
-/// Requests of a plugin that are served at once, and begun in a second.
+/// Maximum number of requests per plugin that are handled concurrently.
 pub const CONCURRENT_REQUESTS_MAX: usize = 32;
+/// Maximum number of requests per plugin that are started per second. Further requests stay queued.
 pub const REQUESTS_PER_SECOND: usize = 5_000;
-/// Heartbeats and frames that nobody asked for, in a second. More is a flood.
+/// Maximum number of heartbeats and other unsolicited frames per second. A plugin that exceeds it is terminated for
+/// flooding.
 pub const UNSOLICITED_FRAMES_PER_SECOND: usize = 100;
-/// Lines of a plugin's output that are logged in a second, and the bytes of one.
+/// Maximum number of output lines per plugin that are logged per second. Further lines are dropped.
 pub const LINES_PER_SECOND: usize = 100;
+/// Maximum length of an output line in bytes. Longer lines are split.
 pub const LINE_BYTES_MAX: usize = 2 * KIB;
-/// Bytes of its output that are read in a second. A plugin that writes more waits.
+/// Maximum number of output bytes per plugin that are read per second. A plugin that writes more is blocked by the full
+/// pipe.
 pub const OUTPUT_BYTES_PER_SECOND: usize = 16 * MIB;
 
-/// Channels that one request names.
+/// Maximum number of channels in one `/channel/messages` request.
 pub const READ_CHANNELS_MAX: usize = 1_000;
-/// Bytes of the messages of one answer, beyond one message.
+/// Maximum size in bytes of the messages in one `/channel/messages` response. The last message may exceed it.
 pub const READ_BYTES_MAX: usize = 8 * MIB;
-/// Open streams of a plugin. One that was not written to for so long is forgotten, as the core forgets its text.
+/// Maximum number of open streams per plugin.
 pub const STREAMS_MAX: usize = 4_096;
+/// Time without a write after which an open stream can be evicted. The core also discards the text of an idle stream.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 const _: () = assert!(SEND_TIMEOUT_MAX.as_millis() < wukong_api::limits::INTERCEPT_TIMEOUT.as_millis());
 const _: () = assert!(wukong_api::limits::PAYLOAD_MAX < REQUEST_BYTES_MAX);
-/// Lines of the output of each file that operators can look back at.
+/// Number of recent output lines per plugin file that are kept for operators.
 pub const OUTPUT_HISTORY_LINES: usize = 100;

@@ -1,4 +1,4 @@
-//! What the HTTP API does with plugins (http-api 13).
+//! The plugin management operations behind the HTTP API: list, bind, configure, uninstall and route (http-api 13).
 
 use super::conn::{CallError, CloseReason};
 use super::output::ProcessLog;
@@ -14,15 +14,18 @@ use std::sync::Arc;
 use std::time::Instant;
 use wukong_util::sync::lock;
 
-/// A plugin as operators see it.
+/// The status of an installed plugin on this node.
 pub struct PluginStatus {
+    /// The plugin's stored record.
     pub plugin: InstalledPlugin,
+    /// `true` if the plugin is connected and receives hook calls.
     pub running: bool,
-    /// Why its process last ended, or did not start; empty if nothing went wrong.
+    /// The reason why the process last exited or failed to start. Empty if there was no failure.
     pub last_error: String,
 }
 
-/// A file in the plugins' directory as the API shows it, also one that never came as far as to say its number.
+/// The status of a file in the plugin directory, as returned by `GET /plugin/files`. Files whose process never reported
+/// a plugin number are included.
 #[derive(Serialize, Deserialize)]
 pub struct PluginFile {
     name: String,
@@ -32,20 +35,23 @@ pub struct PluginFile {
     process_log: ProcessLog,
 }
 
-/// A user whose messages go to a plugin's Receive.
+/// A binding of a user to a plugin. The user is a bot: messages to the user go to the plugin's `Receive` hook.
 pub struct Binding {
+    /// The plugin number. The plugin is not necessarily installed.
     pub plugin_no: String,
+    /// The uid of the bot.
     pub uid: String,
+    /// The creation time of the binding in Unix milliseconds.
     pub since_ms: u64,
 }
 
 impl Plugins {
-    /// Bytes of the body of a request to [`Self::route`].
+    /// Maximum body size in bytes of a request to [`Self::route`].
     pub const BODY_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
-    /// Headers of its answer.
+    /// Maximum number of headers in a response from [`Self::route`].
     pub const HEADERS_MAX: usize = limits::HEADERS_MAX;
 
-    /// All that are installed, by number.
+    /// Returns all installed plugins, sorted by plugin number.
     #[must_use]
     pub fn list(&self) -> Vec<PluginStatus> {
         let state = lock(&self.state);
@@ -57,7 +63,8 @@ impl Plugins {
         state.records.installed.values().map(to_status).collect()
     }
 
-    /// All that the server tried to start, by name.
+    /// Returns all plugin files that the server tried to start, sorted by name. Configured secrets are masked in their
+    /// output.
     #[must_use]
     pub fn files(&self) -> Vec<PluginFile> {
         let (state, mut files) = (lock(&self.state), Vec::new());
@@ -77,7 +84,7 @@ impl Plugins {
         files
     }
 
-    /// Newest first.
+    /// Returns all bindings, newest first.
     #[must_use]
     pub fn bindings(&self) -> Vec<Binding> {
         let mut bindings = Vec::new();
@@ -92,10 +99,11 @@ impl Plugins {
         bindings
     }
 
-    /// Makes a user a bot of a plugin, which need not be installed yet.
+    /// Binds a user to a plugin as a bot. The plugin does not have to be installed yet.
     ///
     /// # Errors
-    /// Number or uid is none, there are too many bindings, or the disk fails.
+    /// Returns an error if the plugin number or uid is invalid, the limit of bindings is reached, or the change cannot
+    /// be stored or replicated.
     pub async fn bind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<(), String> {
         self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, |records| {
             records.bind(plugin_no, uid)
@@ -103,10 +111,10 @@ impl Plugins {
         .await
     }
 
-    /// Undoes [`Self::bind`].
+    /// Removes a binding that [`Self::bind`] created. Succeeds if the binding does not exist.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Returns an error if the change cannot be stored or replicated.
     pub async fn unbind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<(), String> {
         self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, move |records| {
             records.unbind(&plugin_no, &uid);
@@ -115,10 +123,11 @@ impl Plugins {
         .await
     }
 
-    /// Stores a configuration, and hands it to the plugin if that runs.
+    /// Stores a plugin's configuration, given as a JSON object, and sends it to the plugin if the plugin is running.
     ///
     /// # Errors
-    /// It does not fit the plugin's fields, the disk fails, or the plugin refuses it.
+    /// Returns an error if the plugin is not installed, the configuration does not match the plugin's fields, the
+    /// change cannot be stored or replicated, or the plugin rejects it.
     pub async fn configure(self: &Arc<Self>, plugin_no: String, json: &str) -> Result<(), String> {
         let config: Option<PluginConfig> =
             (json.len() <= limits::INFO_BYTES_MAX).then(|| serde_json::from_str(json).ok()).flatten();
@@ -131,40 +140,44 @@ impl Plugins {
         .await
     }
 
-    /// Gives a plugin that runs its newest configuration, if that is what has changed.
+    /// Sends the latest configuration to a running plugin. Does nothing if `changed_key` is a binding.
     pub(super) async fn push_config(&self, changed_key: &EntryKey) -> Result<(), String> {
         let EntryKey::Config { no: plugin_no } = changed_key else { return Ok(()) };
         let _guard = self.push_config_lock.lock().await;
-        // One that is just starting is still busy with the configuration that it was started with.
+        // Wait for a starting plugin, which is still applying its initial configuration.
         self.wait_until(|state| state.conns.get(plugin_no).is_none_or(|conn| conn.is_serving())).await;
         let Some(conn) = self.serving_conn(plugin_no) else { return Ok(()) };
         let config = self.records().installed.get(plugin_no).ok_or_else(unknown_plugin_error)?.config_json();
         match conn.request("/plugin/config_update", &config, limits::CONFIG_UPDATE_TIMEOUT).await {
             Err(CallError::Failed(reason)) => return Err(format!("the config is stored, but {reason}")),
-            // Then it gets the configuration with its next start.
+            // The plugin receives the configuration when it restarts.
             Err(CallError::Timeout) => {
-                conn.close(CloseReason::Fault("it hangs: ConfigUpdate gave no answer".to_owned()))
+                conn.close(CloseReason::Fault("the plugin hangs: ConfigUpdate did not respond in time".to_owned()))
             }
             Ok(_) | Err(CallError::NotConnected) => {}
         }
         Ok(())
     }
 
-    /// Stops a plugin, and removes its file and its record. Its bindings and its sandbox stay.
+    /// Stops a plugin on this node and removes its file and its record. Its bindings and its sandbox directory are
+    /// kept.
     ///
     /// # Errors
-    /// It is not installed, messages cannot pass without it, or its file cannot be removed.
+    /// Returns an error if the plugin is not installed, is listed in `plugin.failClosed`, or its file or record cannot
+    /// be removed.
     pub async fn uninstall(self: &Arc<Self>, plugin_no: String) -> Result<(), String> {
         let records = self.records();
         let plugin = records.installed.get(&plugin_no).ok_or_else(unknown_plugin_error)?;
         if self.options.fail_closed.contains(&plugin_no) {
-            return Err("no client could send without this plugin: take it out of plugin.failClosed first".to_owned());
+            return Err(
+                "clients cannot send messages without this plugin: remove it from plugin.failClosed first".to_owned()
+            );
         }
         if let Some(path) = plugin.file.as_ref().map(|file| self.dir.join(file))
             && let Err(e) = std::fs::remove_file(&path)
             && e.kind() != ErrorKind::NotFound
         {
-            return Err(format!("cannot remove {}: {e}. Remove it by hand, and ask again", path.display()));
+            return Err(format!("cannot remove {}: {e}. Remove the file manually and try again", path.display()));
         }
         let removed_no = plugin_no.clone();
         self.update_records(move |records| {
@@ -180,10 +193,10 @@ impl Plugins {
         Ok(())
     }
 
-    /// Hands an HTTP request to a plugin's Route.
+    /// Forwards an HTTP request to a plugin's `Route` hook. The response has status 404 if the plugin has no such hook.
     ///
     /// # Errors
-    /// It does not run, or gives no answer.
+    /// Returns an error if the plugin is not running, times out, or returns an error or a malformed response.
     pub async fn route(&self, plugin_no: &str, request: &HttpRequest) -> Result<HttpResponse, CallError> {
         let conn = self.serving_conn(plugin_no).ok_or(CallError::NotConnected)?;
         if !self.records().installed.get(plugin_no).is_some_and(|plugin| plugin.info.has_method("Route")) {

@@ -1,8 +1,10 @@
-//! Plugins: programs that the server starts, asks about messages, and tells of them (docs/guide/plugins.md).
+//! The plugin host. A plugin is a program that the server starts and calls to check or process messages
+//! (docs/guide/plugins.md). Each plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`.
 //!
-//! They have a thread of their own, so that one which floods takes no time from webhooks. There `supervisor` watches the directory,
-//! `process` keeps each file running, `session` serves each connection and `host` answers what plugins ask. The hub's thread (`calls`)
-//! and that of the HTTP API (`manage`) reach a plugin through its `link`.
+//! Plugins are served on a dedicated thread, so that a plugin that floods the server does not slow down webhooks. On
+//! that thread, `supervisor` watches the plugin directory, `process` keeps each file running, `session` serves each
+//! connection and `host` handles the requests of plugins. The hub thread (`caller`) and the HTTP API (`manage`) reach a
+//! plugin through its connection handle (`conn`).
 
 mod caller;
 mod cluster;
@@ -49,18 +51,19 @@ use wukong_net::cluster::Cluster;
 use wukong_net::shards::ShardApi;
 use wukong_util::sync::lock;
 
-/// What the operator chose.
+/// The `plugin.*` settings.
 #[derive(Clone, Debug, Default)]
 pub struct PluginOptions {
-    /// Where the files are; `None`: `plugins` in the data directory.
+    /// The plugin directory. `None` means `plugins` in the data directory.
     pub dir: Option<PathBuf>,
-    /// With this, plugins that somebody else started may connect too.
+    /// The path of the Unix socket. If it is set, plugins that the server did not start may connect too. If it is
+    /// `None`, the server chooses a path.
     pub socket: Option<PathBuf>,
-    /// For one plugin's answer about one message.
+    /// Timeout for one plugin's `Send` hook for one message.
     pub timeout: Duration,
-    /// Numbers of the plugins without which no message passes.
+    /// Numbers of the required plugins. Messages are rejected while one of them is not running.
     pub fail_closed: Vec<String>,
-    /// Numbers of those whose failures cost no message.
+    /// Numbers of the plugins whose failures never reject a message.
     pub fail_open: Vec<String>,
 }
 
@@ -69,69 +72,76 @@ impl PluginOptions {
         self.dir.clone().unwrap_or_else(|| data_dir.join("plugins"))
     }
 
-    /// Open files to set aside for plugins: none where there is no sign of any.
+    /// Returns the number of file descriptors to reserve for plugins, or 0 if no socket is configured and the plugin
+    /// directory does not exist.
     #[must_use]
     pub fn file_descriptors(&self, data_dir: &Path) -> usize {
         if self.socket.is_some() || self.dir(data_dir).is_dir() { limits::FILE_DESCRIPTORS } else { 0 }
     }
 }
 
-/// The node that plugins run on.
+/// Information about the local node, and handles to the components that the plugin host uses.
 pub struct NodeContext {
+    /// The data directory, which holds the plugin records.
     pub data_dir: PathBuf,
+    /// The node id that is reported to plugins.
     pub node_id: u64,
-    /// Of each slot.
+    /// The voters of each slot, indexed by slot id.
     pub voters: Vec<Vec<Replica>>,
-    /// `None`: it is alone.
+    /// The cluster, or `None` on a standalone node.
     pub cluster: Option<Arc<Cluster>>,
-    /// Where its HTTP API listens.
+    /// The listen address of the node's HTTP API.
     pub http_addr: SocketAddr,
-    /// With which the API is called from other machines: `http` or `https`.
+    /// The URL scheme that other hosts use for the HTTP API: `http` or `https`.
     pub scheme: &'static str,
     /// The time that a plugin has to exit after `/stop`, before it gets SIGTERM. At most [`STOP_TIMEOUT`].
     pub stop_timeout: Duration,
+    /// The shards, which execute the API requests of plugins.
     pub core: Arc<dyn ShardApi>,
+    /// The hub that routes hook calls to the plugins.
     pub hub: Arc<Hub>,
 }
 
-/// The plugins of a node.
+/// The plugin host of a node. It owns the plugin processes, their connections and the stored records.
 pub struct Plugins {
     options: PluginOptions,
     context: NodeContext,
-    /// Absolute, since plugins run in it.
+    /// The plugin directory. The path is absolute because it is also the working directory of the plugins.
     dir: PathBuf,
     state: Mutex<State>,
-    /// Tells that `state` changed.
+    /// Notified after every call to `update`.
     state_changed: watch::Sender<()>,
-    /// Held while the records are written.
+    /// Serializes writes of the records.
     write_lock: Mutex<()>,
-    /// Held while a configuration is handed over, so that an older one does not overtake a newer one.
+    /// Held while a configuration is sent to a plugin, so that an older configuration cannot overtake a newer one.
     push_config_lock: tokio::sync::Mutex<()>,
-    /// Held for a change that is made at this node of a cluster, and while those of another are taken over.
+    /// Serializes the changes that this node makes to the shared state of a cluster.
     change_lock: tokio::sync::Mutex<()>,
+    /// Serializes merges of the shared state from other nodes.
     merge_lock: tokio::sync::Mutex<()>,
-    /// The thread holds the receiver until it ends.
+    /// The shutdown signal. The plugin thread holds the receiver until it exits, so `closed()` waits for the exit.
     stopping: watch::Sender<bool>,
     thread: OnceLock<Thread>,
 }
 
 #[derive(Default)]
 struct State {
-    /// As they are on disk.
+    /// The records as stored on disk.
     records: Arc<PluginRecords>,
-    /// Connections that have said `/plugin/start`, by number.
+    /// Connections that have called `/plugin/start`, by plugin number.
     conns: BTreeMap<String, Arc<PluginConn>>,
-    /// By the name of their file.
+    /// Running processes, by file name.
     processes: BTreeMap<String, Arc<Process>>,
-    /// Why the process of each file last ended, or did not start.
+    /// The reason why the process last exited or failed to start, by file name.
     last_errors: BTreeMap<String, String>,
-    /// Of each file that is to run.
+    /// The start count and recent output of each supervised file, by file name.
     process_logs: BTreeMap<String, Arc<Mutex<output::ProcessLog>>>,
-    /// When each plugin last had a file or a connection. Those that are not here are owed nothing new.
+    /// The last time each plugin had a file or a connection, by plugin number. No new hook tasks are created for a
+    /// plugin without an entry.
     last_seen: BTreeMap<String, Instant>,
-    /// Plugins that have not come yet since the server started, and that messages wait for.
+    /// Plugins that have not connected since the server started. Their `Send` hook calls wait for them.
     pending_startup: Vec<String>,
-    /// Plugins that were uninstalled, and when. What they were owed is being dropped.
+    /// The receivers of uninstalled plugins, with the time of removal. Their remaining hook tasks are being discarded.
     uninstalled: Vec<(Receiver, Instant)>,
 }
 
@@ -142,10 +152,11 @@ impl State {
 }
 
 impl Plugins {
-    /// Reads what is remembered of plugins and tells the hub, before the shards begin. Nothing is made on disk, and nothing started.
+    /// Loads the plugin records and publishes the hook configuration to the hub. Call this before the shards start. It
+    /// does not write to disk or start any process.
     ///
     /// # Errors
-    /// There were plugins, and their records are damaged. The text has the remedy.
+    /// Returns an error if the records file exists but is unreadable or corrupt. The message includes the remedy.
     pub fn open(options: PluginOptions, mut context: NodeContext) -> Result<Arc<Self>, String> {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         context.data_dir = absolute(context.data_dir);
@@ -160,7 +171,8 @@ impl Plugins {
         }
         for plugin_no in options.fail_closed.iter().filter(|plugin_no| !state.pending_startup.contains(plugin_no)) {
             tracing::warn!(
-                "plugin.failClosed names {plugin_no}, which is not installed yet: clients cannot send until it runs"
+                plugin = %plugin_no,
+                "plugin in plugin.failClosed is not installed; clients cannot send messages until it is running"
             );
         }
         let (state_changed, write_lock, push_config_lock, change_lock, merge_lock, stopping, thread) =
@@ -183,7 +195,8 @@ impl Plugins {
         Ok(plugins)
     }
 
-    /// From now on the files of the directory are run.
+    /// Starts the plugin thread, which runs the files in the plugin directory. In a cluster, also starts replicating
+    /// the shared state.
     pub fn start(self: &Arc<Self>) {
         if let Some(cluster) = &self.context.cluster {
             for node in cluster.nodes().into_iter().filter(|node| *node != cluster.node()) {
@@ -196,14 +209,15 @@ impl Plugins {
             Ok(thread) => drop(self.thread.set(thread.thread().clone())),
             Err(e) => {
                 tracing::error!(
-                    "no plugin is run, for want of a thread: {e}. Raise the limit (ulimit -u), and start again."
+                    error = %e,
+                    "failed to spawn the plugin thread; no plugins will run. Raise the limit (ulimit -u) and restart"
                 );
                 self.update(|state| state.pending_startup.clear());
             }
         }
     }
 
-    /// Ends all plugins, and waits for that.
+    /// Stops all plugins and waits, with a timeout, until they have exited.
     pub async fn stop(&self) {
         self.stopping.send_replace(true);
         if let Some(thread) = self.thread.get() {
@@ -213,7 +227,7 @@ impl Plugins {
             .await;
     }
 
-    /// Changes the state, and tells the shards what follows from it.
+    /// Applies `change` to the state and publishes the resulting hook configuration to the shards.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
@@ -222,7 +236,7 @@ impl Plugins {
         result
     }
 
-    /// Returns when the state is as wanted.
+    /// Waits until `condition` is true for the state.
     async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         let mut changes = self.state_changed.subscribe();
         while !condition(&lock(&self.state)) {
@@ -238,7 +252,8 @@ impl Plugins {
         lock(&self.state).serving_conn(plugin_no).cloned()
     }
 
-    /// Changes the records: on disk first, and to the end even if the caller goes away.
+    /// Applies `change` to the records, first on disk and then in memory. The update completes even if the returned
+    /// future is dropped.
     async fn update_records(
         self: &Arc<Self>,
         change: impl FnOnce(&mut PluginRecords) -> Result<(), String> + Send + 'static,
@@ -258,7 +273,7 @@ impl Plugins {
         tokio::task::spawn_blocking(write).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
     }
 
-    /// Holds a folder for each plugin's own files.
+    /// Returns the directory that contains one sandbox directory per plugin, for the plugin's own files.
     fn sandbox_root(&self) -> PathBuf {
         self.dir.join("plugindata")
     }

@@ -1,4 +1,5 @@
-//! What a plugin prints goes to the server's log, under the name of its file. The last lines are also kept for the console.
+//! Copies the stdout and stderr of a plugin to the server log, tagged with the plugin's file name. The most recent
+//! lines are also kept for the console.
 
 use super::limits::{LINE_BYTES_MAX, LINES_PER_SECOND, OUTPUT_BYTES_PER_SECOND, OUTPUT_HISTORY_LINES};
 use super::rate_limiter::RateLimiter;
@@ -10,14 +11,14 @@ use tokio::net::unix::pipe;
 use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 
-/// Something that a plugin printed.
+/// One line of plugin output.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OutputLine {
     at_ms: u64,
     pub(super) text: String,
 }
 
-/// What the processes of one file did.
+/// The start count and the most recent output of the processes of one plugin file.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ProcessLog {
     pub(super) starts: u64,
@@ -33,12 +34,13 @@ impl ProcessLog {
     }
 }
 
-/// One line of bounded length, without what would steer a terminal.
+/// Converts bytes from a plugin to a single line of bounded length. Control characters are replaced, so that the text
+/// cannot contain terminal escape sequences.
 pub fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(LINE_BYTES_MAX)]).trim_end().replace(char::is_control, " ")
 }
 
-/// Until nobody has the other end any more.
+/// Logs the output of a plugin, with rate limits, until all writers have closed the pipe.
 pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<Mutex<ProcessLog>>) {
     let (mut line_limiter, mut byte_limiter) =
         (RateLimiter::per_second(LINES_PER_SECOND), RateLimiter::per_second(OUTPUT_BYTES_PER_SECOND));
@@ -47,13 +49,18 @@ pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<M
         if line_limiter.try_acquire(1) {
             dropping = false;
             let text = printable(&line);
-            tracing::info!(target: "plugin", "{file}: {text}");
+            tracing::info!(target: "plugin", file = %file, line = %text, "plugin output");
             lock(&process_log).push_line(text);
         } else {
             if !std::mem::replace(&mut dropping, true) {
-                tracing::warn!(target: "plugin", "{file} prints more than {LINES_PER_SECOND} lines a second: the rest is dropped");
+                tracing::warn!(
+                    target: "plugin",
+                    file = %file,
+                    lines_per_second = LINES_PER_SECOND,
+                    "plugin output exceeds the rate limit; dropping lines"
+                );
             }
-            // All at once, or a flood of empty lines would keep the thread busy.
+            // Discard the whole buffer. Dropping line by line would let a flood of empty lines keep the thread busy.
             let buffered = output.buffer().len();
             output.consume(buffered);
             bytes_read += buffered;

@@ -1,4 +1,5 @@
-//! Keeping one file running: its process, the end of that, and the next start (backend-integration 3.1).
+//! Supervises the process of one plugin file: starts it, stops it, and restarts it with backoff after a failure
+//! (backend-integration 3.1).
 
 use super::conn::{CloseReason, PluginConn};
 use super::supervisor::DesiredProcess;
@@ -16,39 +17,44 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use wukong_util::sync::lock;
 
-/// A running file. It leads a process group, so that what it starts is known as its own and ends with it.
+/// A running plugin process. It leads its own process group, so that its child processes can be identified and are
+/// terminated with it.
 pub struct Process {
     pub file: String,
     group: Pid,
-    /// Its latest connection.
+    /// The most recent connection of the process, or `None` before the first `/plugin/start`.
     conn: watch::Sender<Option<Arc<PluginConn>>>,
     stopping: AtomicBool,
 }
 
-/// Why a process is no more.
+/// The reason why a plugin process exited.
 enum ExitReason {
-    /// Its file changed or went, or the server stops.
+    /// The file was changed or removed, or the server is shutting down.
     Stopped,
-    /// Another process has its number.
+    /// Another process uses the same plugin number.
     DuplicatePluginNo(String),
+    /// The process failed to start, exited by itself or was terminated after a fault.
     Failed(String),
 }
 
-/// The plugin that a process belongs to.
+/// Returns the plugin process whose process group contains `pid`.
 pub fn find_by_pid(plugins: &Plugins, pid: i32) -> Option<Arc<Process>> {
     let group = getpgid(Some(Pid::from_raw(pid)?)).ok()?;
     lock(&plugins.state).processes.values().find(|process| process.group == group).cloned()
 }
 
 impl Process {
-    /// It has said `/plugin/start` on this connection.
+    /// Makes `conn` the current connection of the process and closes the previous one. Called for `/plugin/start`.
     pub fn attach(&self, plugins: &Plugins, conn: &Arc<PluginConn>) -> Result<(), String> {
         if self.stopping.load(Ordering::SeqCst) || !plugins.dir.join(&self.file).exists() {
-            return Err("it is being stopped".to_owned());
+            return Err("the plugin is being stopped".to_owned());
         }
         if let Some(previous) = self.conn().filter(|previous| !Arc::ptr_eq(previous, conn)) {
             if previous.plugin_no != conn.plugin_no {
-                return Err(format!("a process has one number, and this one has {}", previous.plugin_no));
+                return Err(format!(
+                    "a process cannot change its plugin number; this process already uses {}",
+                    previous.plugin_no
+                ));
             }
             previous.close(CloseReason::Closed);
         }
@@ -60,12 +66,16 @@ impl Process {
         self.conn.borrow().clone()
     }
 
-    /// Returns when it should be ended: for this fault, or (`None`) because its connection is dismissed.
+    /// Waits until the process must be terminated. Returns the fault, or `None` if a stop was requested on its
+    /// connection.
     async fn wait_for_fault(&self) -> Option<String> {
         let mut conns = self.conn.subscribe();
         loop {
             if timeout(limits::PROCESS_START_TIMEOUT, conns.changed()).await.is_err() {
-                return Some(format!("it has not said /plugin/start within {:?}", limits::PROCESS_START_TIMEOUT));
+                return Some(format!(
+                    "the plugin did not call /plugin/start within {:?}",
+                    limits::PROCESS_START_TIMEOUT
+                ));
             }
             let conn = self.conn()?;
             tokio::select! {
@@ -78,7 +88,7 @@ impl Process {
         }
     }
 
-    /// `/stop`, SIGTERM, SIGKILL, as far as needed.
+    /// Stops the process with `/stop`, then SIGTERM, then SIGKILL. Returns the exit status as text.
     async fn stop(&self, plugins: &Plugins, child: &mut Child) -> String {
         self.stopping.store(true, Ordering::SeqCst);
         if let Some(conn) = self.conn().filter(|conn| conn.is_open()) {
@@ -91,19 +101,20 @@ impl Process {
         if let Some(conn) = self.conn() {
             conn.close(CloseReason::Closed);
         }
-        // It may have left its group.
+        // Also kill the process directly, in case it left its process group.
         let _ = child.start_kill();
         child.wait().await.map_or_else(|e| e.to_string(), |status| status.to_string())
     }
 }
 
-/// Runs a file for as long as it is wanted.
+/// Runs a plugin file and restarts it as needed, until `desired` becomes `None`.
 pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::Receiver<DesiredProcess>) {
     let mut backoff = limits::RESTART_BACKOFF_MIN;
     loop {
         let Some((version, socket)) = desired.borrow_and_update().clone() else { break };
         let started_at = Instant::now();
-        // Somebody is writing it. Linux also knows that of a writer who pauses.
+        // A file that changed since the scan is still being written. On Linux, exec also fails with `ETXTBSY` while a
+        // paused writer has the file open.
         let spawned = if version.matches_file(&plugins.dir.join(&file)) {
             spawn(&plugins, &file, &socket)
         } else {
@@ -115,7 +126,7 @@ pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::
                 sleep(limits::SCAN_INTERVAL).await;
                 continue;
             }
-            Err(e) => ExitReason::Failed(format!("it cannot be started: {e}; {}", remedy(&e))),
+            Err(e) => ExitReason::Failed(format!("the plugin cannot be started: {e}; {}", remedy(&e))),
         };
         if started_at.elapsed() >= limits::RESTART_BACKOFF_MAX {
             backoff = limits::RESTART_BACKOFF_MIN;
@@ -124,14 +135,16 @@ pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::
             ExitReason::Stopped => backoff = limits::RESTART_BACKOFF_MIN,
             ExitReason::DuplicatePluginNo(plugin_no) => {
                 tracing::warn!(
-                    "the plugin {file} is stopped while another one has its number {plugin_no}: keep only one of them"
+                    %file,
+                    plugin = %plugin_no,
+                    "plugin stopped because another plugin has the same number; remove one of them"
                 );
                 while is_plugin_no_in_use(&plugins, &plugin_no, &file)
                     && timeout(limits::RESTART_BACKOFF_MIN, desired.changed()).await.is_err()
                 {}
             }
             ExitReason::Failed(reason) => {
-                tracing::warn!("the plugin {file} is started again in {backoff:?}, because {reason}");
+                tracing::warn!(%file, ?backoff, error = %reason, "plugin failed; restarting after backoff");
                 lock(&plugins.state).last_errors.insert(file.clone(), reason);
                 let changed = timeout(backoff, desired.changed()).await.is_ok();
                 backoff =
@@ -144,7 +157,7 @@ pub async fn supervise(plugins: Arc<Plugins>, file: String, mut desired: watch::
     state.process_logs.remove(&file);
 }
 
-/// Whether a connection or another file has this number.
+/// Returns `true` if an open connection, or an existing file other than `file`, uses `plugin_no`.
 fn is_plugin_no_in_use(plugins: &Plugins, plugin_no: &str, file: &str) -> bool {
     let holder = plugins.records().installed.get(plugin_no).and_then(|plugin| plugin.file.clone());
     holder.is_some_and(|holder| holder != file && plugins.dir.join(holder).exists())
@@ -155,10 +168,11 @@ fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::PermissionDenied => "make it executable (chmod +x), on a file system that is not mounted noexec",
         ErrorKind::NotFound => "install the interpreter or the C library that it needs",
-        _ => "see that it is built for this system and this processor",
+        _ => "check that it is built for this operating system and CPU architecture",
     }
 }
 
+/// Waits until the process exits or must be stopped, then terminates its process group.
 async fn run(
     plugins: &Plugins,
     file: &str,
@@ -178,12 +192,12 @@ async fn run(
     let status = process.stop(plugins, &mut child).await;
     lock(&plugins.state).processes.remove(file);
     if stop_requested || !plugins.dir.join(file).exists() {
-        tracing::info!("the plugin {file} is stopped ({status})");
+        tracing::info!(%file, %status, "plugin stopped");
         return ExitReason::Stopped;
     }
     match process.conn().filter(|conn| is_plugin_no_in_use(plugins, &conn.plugin_no, file)) {
         Some(conn) => ExitReason::DuplicatePluginNo(conn.plugin_no.clone()),
-        None => ExitReason::Failed(fault.unwrap_or_else(|| format!("it ended ({status})"))),
+        None => ExitReason::Failed(fault.unwrap_or_else(|| format!("the plugin exited ({status})"))),
     }
 }
 
@@ -199,7 +213,7 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
         .stderr(output_writer)
         .process_group(0)
         .kill_on_drop(true);
-    // The server's settings hold its secrets.
+    // The `WK_*` variables can contain the server's secrets.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"WK_")) {
         command.env_remove(name);
     }
@@ -212,16 +226,19 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
     Ok((child, group))
 }
 
-/// Also when the server is killed. The kernel looks at the thread that forked, and the plugins' thread outlives them all.
+/// Makes the kernel kill the plugin when the server exits, even if the server is killed.
+///
+/// The signal is tied to the thread that forked. That is the plugin thread, which outlives all plugin processes.
 #[cfg(target_os = "linux")]
 fn kill_on_parent_exit(command: &mut Command) {
     use rustix::process::{getpid, getppid, set_parent_process_death_signal};
     let server_pid = getpid();
     let set_death_signal = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // It may have been killed just before.
+        // The server may have died before the death signal was set.
         if getppid() == Some(server_pid) { Ok(()) } else { Err(ErrorKind::Other.into()) }
     };
-    // SAFETY: between fork and exec it makes two system calls; it takes no lock and allocates nothing.
+    // SAFETY: The closure runs between fork and exec. It only makes two system calls, takes no lock and does not
+    // allocate.
     unsafe { command.pre_exec(set_death_signal) };
 }

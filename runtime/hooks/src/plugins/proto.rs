@@ -1,37 +1,42 @@
-//! The protobuf messages of backend-integration 3.4, without the fields that the server neither reads nor writes.
+//! The protobuf messages of the plugin protocol (backend-integration 3.4). Fields that the server neither reads nor
+//! writes are omitted.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use wukong_api::store::Record;
 
-/// What a plugin says of itself.
+/// The description that a plugin sends with `/plugin/start`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, prost::Message)]
 pub struct PluginInfo {
+    /// The plugin number, which identifies the plugin.
     #[prost(string, tag = "1")]
     pub no: String,
     #[prost(string, tag = "2")]
     pub name: String,
+    /// The names of the hooks that the plugin implements.
     #[prost(string, repeated, tag = "3")]
     pub methods: Vec<String>,
     #[prost(string, tag = "4")]
     pub version: String,
+    /// `Send` hooks run in order of descending priority.
     #[prost(int32, tag = "5")]
     pub priority: i32,
+    /// If `true`, the server waits for a response to each `PersistAfter` call and retries on failure.
     #[prost(bool, tag = "6")]
     pub persist_after_sync: bool,
     #[prost(message, optional, tag = "8")]
     pub config_template: Option<ConfigTemplate>,
 }
 
-/// What can be configured.
+/// The configuration fields that a plugin declares.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, prost::Message)]
 pub struct ConfigTemplate {
     #[prost(message, repeated, tag = "1")]
     pub fields: Vec<Field>,
 }
 
-/// One value of a configuration: a `string`, `number`, `bool` or `secret`.
+/// One configuration field. Its type is `string`, `number`, `bool` or `secret`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, prost::Message)]
 pub struct Field {
     #[prost(string, tag = "1")]
@@ -42,6 +47,7 @@ pub struct Field {
     pub label: String,
 }
 
+/// The response to `/plugin/start`.
 #[derive(prost::Message)]
 pub struct StartupResp {
     #[prost(uint64, tag = "1")]
@@ -54,6 +60,7 @@ pub struct StartupResp {
     pub config: Bytes,
 }
 
+/// The request and the response of the `Send` hook.
 #[derive(prost::Message)]
 pub struct SendPacket {
     #[prost(string, tag = "1")]
@@ -70,6 +77,7 @@ pub struct SendPacket {
     pub conn: Option<Conn>,
 }
 
+/// The sender's connection in a [`SendPacket`].
 #[derive(prost::Message)]
 pub struct Conn {
     #[prost(string, tag = "1")]
@@ -84,6 +92,7 @@ pub struct Conn {
     pub device_level: u32,
 }
 
+/// A message to a bot, passed to the `Receive` hook.
 #[derive(prost::Message)]
 pub struct RecvPacket {
     #[prost(string, tag = "1")]
@@ -98,6 +107,7 @@ pub struct RecvPacket {
     pub payload: Bytes,
 }
 
+/// A stored message.
 #[derive(prost::Message)]
 pub struct Message {
     #[prost(int64, tag = "1")]
@@ -122,34 +132,43 @@ pub struct Message {
     pub payload: Bytes,
 }
 
+/// The request of the `PersistAfter` hook.
 #[derive(prost::Message)]
 pub struct MessageBatch {
     #[prost(message, repeated, tag = "1")]
     pub messages: Vec<Message>,
 }
 
-/// A request to a plugin's Route. The path is what follows the plugin's number.
+/// An HTTP request for a plugin's `Route` hook.
 #[derive(prost::Message)]
 pub struct HttpRequest {
+    /// The HTTP method, such as `GET`.
     #[prost(string, tag = "1")]
     pub method: String,
+    /// The part of the URL path after the plugin number, starting with `/`.
     #[prost(string, tag = "2")]
     pub path: String,
+    /// The request headers. A repeated header has only its first value.
     #[prost(btree_map = "string, string", tag = "3")]
     pub headers: BTreeMap<String, String>,
+    /// The query parameters. A repeated parameter has only its first value.
     #[prost(btree_map = "string, string", tag = "4")]
     pub query: BTreeMap<String, String>,
+    /// The raw request body.
     #[prost(bytes = "bytes", tag = "5")]
     pub body: Bytes,
 }
 
-/// What a plugin's Route answers.
+/// The HTTP response from a plugin's `Route` hook.
 #[derive(prost::Message)]
 pub struct HttpResponse {
+    /// The HTTP status code. The plugin can set any value.
     #[prost(int32, tag = "1")]
     pub status: i32,
+    /// The response headers, with one value per name.
     #[prost(btree_map = "string, string", tag = "2")]
     pub headers: BTreeMap<String, String>,
+    /// The raw response body.
     #[prost(bytes = "bytes", tag = "3")]
     pub body: Bytes,
 }
@@ -164,7 +183,7 @@ pub struct Header {
     pub sync_once: bool,
 }
 
-/// Also `Stream`, which has the same fields.
+/// The request of `/message/send`. Also decodes `Stream`, the request of `/stream/open`, which has the same fields.
 #[derive(prost::Message)]
 pub struct SendReq {
     #[prost(message, optional, tag = "1")]
@@ -181,7 +200,7 @@ pub struct SendReq {
     pub payload: Bytes,
 }
 
-/// Also `StreamWriteResp`, which alone has the second field.
+/// The response to `/message/send`. Also encodes `StreamWriteResp`; only that message has `client_msg_no`.
 #[derive(prost::Message)]
 pub struct SendResp {
     #[prost(int64, tag = "1")]
@@ -264,7 +283,7 @@ pub struct Channel {
     pub channel_type: u32,
 }
 
-/// `ClusterChannelBelongNodeReq` and `ConversationChannelResp`.
+/// A list of channels. Represents both `ClusterChannelBelongNodeReq` and `ConversationChannelResp`.
 #[derive(prost::Message)]
 pub struct Channels {
     #[prost(message, repeated, tag = "1")]
@@ -301,7 +320,7 @@ pub struct ForwardHttpReq {
     pub request: Option<HttpRequest>,
 }
 
-/// `StreamOpenResp` and `StreamCloseReq`.
+/// The id of a stream. Represents both `StreamOpenResp` and `StreamCloseReq`.
 #[derive(prost::Message)]
 pub struct StreamNo {
     #[prost(string, tag = "1")]
@@ -317,26 +336,27 @@ pub struct StreamWriteReq {
 }
 
 impl PluginInfo {
-    /// Whether it wants this hook.
+    /// Returns `true` if the plugin implements the hook `method`.
     #[must_use]
     pub fn has_method(&self, method: &str) -> bool {
         self.methods.iter().any(|name| name == method)
     }
 
-    /// The fields of its configuration.
+    /// Returns the configuration fields that the plugin declares.
     #[must_use]
     pub fn fields(&self) -> &[Field] {
         self.config_template.as_ref().map_or(&[], |template| &template.fields)
     }
 }
 
-/// A plugin cannot be told that a message has an audience, so it would quote it to the group or let everybody find it.
+/// Returns `false` for a message that is restricted to an audience. The protocol has no field for the audience, so a
+/// plugin could quote the message to the whole group or make it searchable by all members.
 pub fn is_visible_to_plugins(record: &Record) -> bool {
     record.audience().is_empty()
 }
 
 impl Message {
-    /// `None`: it is not for plugins.
+    /// Converts a stored message. Returns `None` if the message is hidden from plugins.
     pub fn from_record(channel_id: &str, channel_type: u8, record: &Record) -> Option<Self> {
         is_visible_to_plugins(record).then(|| Self {
             message_id: record.message_id,

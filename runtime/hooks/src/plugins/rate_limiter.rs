@@ -1,9 +1,9 @@
-//! Counting what a plugin does in a second.
+//! A rate limiter for the requests, frames and output of a plugin.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// So much in each second.
+/// A fixed-window rate limiter with a window of one second.
 pub struct RateLimiter {
     limit: usize,
     used: usize,
@@ -15,7 +15,7 @@ impl RateLimiter {
         Self { limit, used: 0, window_end: Instant::now() }
     }
 
-    /// Counts `amount`. False: that is too much for this second.
+    /// Adds `amount` to the current window. Returns `false` if the limit is exceeded.
     pub fn try_acquire(&mut self, amount: usize) -> bool {
         let now = Instant::now();
         if now >= self.window_end {
@@ -25,7 +25,7 @@ impl RateLimiter {
         self.used <= self.limit
     }
 
-    /// Counts `amount`, and waits for the next second if that is too much.
+    /// Adds `amount` to the current window. If the limit is exceeded, waits until the window ends.
     pub async fn throttle(&mut self, amount: usize) {
         if !self.try_acquire(amount) {
             sleep_until(self.window_end).await;

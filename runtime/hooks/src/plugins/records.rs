@@ -1,4 +1,5 @@
-//! What is remembered of plugins: who they are, their configuration, and who is bound to them. It is one file in the data directory.
+//! The persistent state of plugins: the installed plugins, their configurations and their bindings. It is stored as
+//! JSON in the file `PLUGINS` in the data directory.
 
 use super::limits;
 use super::proto::{Field, PluginInfo};
@@ -12,57 +13,66 @@ use wukong_api::ids::channel::check_uid;
 use wukong_api::ids::{NodeId, Receiver};
 use wukong_storage::{OpenError, PLUGINS_FILE, file};
 
-/// Stands for a secret in both directions.
+/// Replaces a secret in API responses and in plugin output. In a configuration update, it means "keep the stored
+/// secret".
 const MASK: &str = "******";
-/// No plugin has this number. It stands in the chain for those of `plugin.failClosed` that have never started.
+/// A receiver id that no plugin gets. In the interceptor chain, it represents the plugins in `plugin.failClosed` that
+/// are not installed.
 pub const MISSING_PLUGIN_RECEIVER: Receiver = Receiver(u16::MAX);
 
-/// Values by the names of their fields.
+/// A plugin's configuration values, by field name.
 pub type PluginConfig = Map<String, Value>;
 
+/// The contents of the `PLUGINS` file.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PluginRecords {
-    /// How many receivers were given out. None is given twice: something may still be owed to it.
+    /// The number of receiver ids that a standalone node has assigned. An id is never reused, because hook tasks for it
+    /// may still exist.
     receivers: u16,
+    /// The installed plugins, by plugin number.
     pub installed: BTreeMap<String, InstalledPlugin>,
-    /// For each plugin number its bots, with when they were bound (ms).
+    /// The bots of each plugin number, as a map from uid to the binding's creation time in Unix milliseconds.
     pub bindings: BTreeMap<String, BTreeMap<String, u64>>,
-    /// In a cluster, bindings and configurations follow from this.
+    /// The replicated state. In a cluster, bindings and configurations are derived from it. Empty on a standalone node.
     #[serde(default, skip_serializing_if = "SharedState::is_empty")]
     pub shared: SharedState,
 }
 
-/// A plugin that has started once, and was not uninstalled since.
+/// A plugin that has started at least once and has not been uninstalled.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct InstalledPlugin {
     pub receiver: Receiver,
     pub info: PluginInfo,
-    /// The file that the server started it from; `None`: it has none.
+    /// The name of the file from which the server started the plugin. `None` if the plugin was started manually or the
+    /// file now contains another plugin.
     pub file: Option<String>,
     pub created_ms: u64,
     pub updated_ms: u64,
+    /// `None` if the plugin was never configured.
     config: Option<PluginConfig>,
-    /// Values that were given as secrets stay so, whatever a later version of the plugin calls them.
+    /// Names of the fields that were configured as secrets. They stay masked even if a later plugin version changes
+    /// their type.
     secrets: BTreeSet<String>,
 }
 
-/// A number is part of paths and URLs.
+/// Checks that a plugin number is safe to use in file paths and URLs.
 ///
 /// # Errors
-/// It is not fit for that.
+/// Returns an error if the number is empty or too long, starts with `.`, or contains a character that is not
+/// alphanumeric, `.`, `-` or `_`.
 pub fn check_plugin_no(plugin_no: &str) -> Result<(), String> {
     let has_valid_chars = plugin_no.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
     if has_valid_chars && !plugin_no.starts_with('.') && (1..=limits::PLUGIN_NO_BYTES_MAX).contains(&plugin_no.len()) {
         return Ok(());
     }
     Err(format!(
-        "a plugin's number is 1 to {} letters, digits, '.', '-' or '_', like wk.plugin.hello",
+        "a plugin number must consist of 1 to {} alphanumeric characters, '.', '-' or '_', such as wk.plugin.hello",
         limits::PLUGIN_NO_BYTES_MAX
     ))
 }
 
 pub fn unknown_plugin_error() -> String {
-    "no plugin with this number has started on this node: GET /plugins lists those that have".to_owned()
+    "no plugin with this number has started on this node: GET /plugins lists the installed plugins".to_owned()
 }
 
 pub fn now_ms() -> u64 {
@@ -70,31 +80,43 @@ pub fn now_ms() -> u64 {
 }
 
 impl PluginRecords {
+    /// Reads the records from the data directory `dir`. Returns empty records if the file does not exist.
+    ///
+    /// # Errors
+    /// Returns an error if the file is unreadable or corrupt, or has an unsupported format.
     pub fn read(dir: &Path) -> Result<Self, String> {
         let path = dir.join(PLUGINS_FILE);
         let reason = match file::read_checksummed(&path) {
             Ok(None) => return Ok(Self::default()),
             Ok(Some(text)) => match serde_json::from_str(&text) {
                 Ok(records) => return Ok(records),
-                // Not the parser's words, which may quote a secret.
-                Err(e) => format!("this version does not understand its line {}", e.line()),
+                // Do not include the parser's message, because it may quote a secret.
+                Err(e) => format!("this server version cannot parse line {}", e.line()),
             },
             Err(OpenError::BadFile { reason, .. }) => reason,
             Err(e) => return Err(e.to_string()),
         };
         Err(format!(
-            "{} cannot be used: {reason}. Restore it from a backup. Or remove it, and then configure the plugins and bind their bots \
-             again; no message is lost by that.",
+            "{} cannot be used: {reason}. Restore it from a backup. Alternatively, remove it, then configure the \
+             plugins and bind their bots again; this does not lose any messages.",
             path.display()
         ))
     }
 
+    /// Atomically replaces the file in the data directory `dir`.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<(), String> {
         let text = serde_json::to_string_pretty(self).map_err(|e| e.to_string())? + "\n";
         file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&text).as_bytes()).map_err(|e| e.to_string())
     }
 
-    /// Those of a backup may come from a node alone and serve a cluster, or the other way round. All nodes get the same result.
+    /// Converts restored records in `dir` if the backup came from a standalone node and is restored into a cluster, or
+    /// vice versa. The conversion is deterministic, so all nodes get the same result.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be read or written.
     pub fn adapt_after_restore(dir: &Path, standalone: bool) -> Result<(), String> {
         let original = Self::read(dir)?;
         let mut records = original.clone();
@@ -118,14 +140,19 @@ impl PluginRecords {
         if records == original { Ok(()) } else { records.write(dir) }
     }
 
-    /// A plugin has started, for the first time or again.
+    /// Adds or updates the record of a plugin that has started. `file` is `None` if the server did not start the
+    /// plugin.
+    ///
+    /// # Errors
+    /// Returns an error if too many plugins are installed or, in a cluster, if the receiver id collides with that of
+    /// another plugin.
     pub fn install(&mut self, info: PluginInfo, file: Option<String>, standalone: bool) -> Result<(), String> {
         let now = now_ms();
-        // The file may have held another plugin before, and must not be removed with that.
+        // The file may have contained another plugin before. Uninstalling that plugin must not delete the file.
         let others = self.installed.values_mut().filter(|other| other.info.no != info.no && other.file == file);
         others.for_each(|other| other.file = None);
         if let Some(existing) = self.installed.get_mut(&info.no) {
-            // One that is run by hand for a while still has its file.
+            // A plugin that is temporarily started manually keeps its file.
             let file = file.or_else(|| existing.file.clone());
             if (&existing.info, &existing.file) != (&info, &file) {
                 (existing.info, existing.file, existing.updated_ms) = (info, file, now);
@@ -157,7 +184,8 @@ impl PluginRecords {
         Ok(())
     }
 
-    /// Debts move between nodes with their slots, so a plugin's receiver follows from its number alone. It is in keys on disk.
+    /// Derives a plugin's receiver id from the plugin number alone. All nodes must agree on the id, because hook tasks
+    /// move between nodes with their slots. The id is part of keys on disk, so this formula must not change.
     fn cluster_receiver(&self, plugin_no: &str) -> Result<Receiver, String> {
         let first = Receiver::FIRST_PLUGIN.0;
         let receiver = Receiver(
@@ -165,14 +193,17 @@ impl PluginRecords {
         );
         match self.installed.values().find(|other| other.receiver == receiver) {
             Some(other) => Err(format!(
-                "a cluster cannot tell it from {}, whose number has the same checksum: give one of them another number",
+                "the plugin number has the same checksum as {}; in a cluster, one of the two numbers must be changed",
                 other.info.no
             )),
             None => Ok(receiver),
         }
     }
 
-    /// Makes a change of what `key` names, and notes it for the other nodes.
+    /// Applies `change` to the entry `key` and records the new value in the shared state, as a change made by `node`.
+    ///
+    /// # Errors
+    /// Returns an error if `change` fails or the shared state would exceed its size limit.
     pub fn apply_shared_change(
         &mut self,
         node: NodeId,
@@ -187,7 +218,7 @@ impl PluginRecords {
             && serde_json::to_vec(&self.shared).map_err(|e| e.to_string())?.len() > limits::SHARED_STATE_BYTES_MAX
         {
             return Err(format!(
-                "all configurations and bindings together may have {} bytes: remove some",
+                "the total size of configurations and bindings must be at most {} bytes: remove some",
                 limits::SHARED_STATE_BYTES_MAX
             ));
         }
@@ -195,6 +226,7 @@ impl PluginRecords {
         Ok(())
     }
 
+    /// Returns the current value of the entry `key`, or `None` if the binding or configuration does not exist.
     fn values(&self, key: &EntryKey) -> Option<EntryValues> {
         match key {
             EntryKey::Binding { no: plugin_no, uid } => self.is_bound(plugin_no, uid).then(EntryValues::default),
@@ -205,11 +237,13 @@ impl PluginRecords {
         }
     }
 
+    /// Merges the shared state of another node, and updates the bindings and configurations from the result.
     pub fn merge(&mut self, other: SharedState) {
         self.shared.merge(other);
         self.apply_shared_state();
     }
 
+    /// Derives the bindings and the configurations of installed plugins from the shared state.
     fn apply_shared_state(&mut self) {
         self.bindings.clear();
         for Entry { made: (at, _), key, values } in &self.shared.entries {
@@ -226,6 +260,10 @@ impl PluginRecords {
         }
     }
 
+    /// Binds the user `uid` to a plugin. An existing binding keeps its creation time.
+    ///
+    /// # Errors
+    /// Returns an error if the plugin number or uid is invalid, or the limit of bindings is reached.
     pub fn bind(&mut self, plugin_no: String, uid: String) -> Result<(), String> {
         check_plugin_no(&plugin_no)?;
         check_uid(&uid)?;
@@ -233,7 +271,7 @@ impl PluginRecords {
             && self.bindings.values().map(BTreeMap::len).sum::<usize>() >= limits::BINDINGS_MAX
         {
             return Err(format!(
-                "there are {} bindings already: remove some with POST /plugin/unbind",
+                "the limit of {} bindings is reached: remove some with POST /plugin/unbind",
                 limits::BINDINGS_MAX
             ));
         }
@@ -241,6 +279,7 @@ impl PluginRecords {
         Ok(())
     }
 
+    /// Removes the binding of the user `uid` to a plugin, if it exists.
     pub fn unbind(&mut self, plugin_no: &str, uid: &str) {
         if let Some(bots) = self.bindings.get_mut(plugin_no) {
             bots.remove(uid);
@@ -248,6 +287,7 @@ impl PluginRecords {
         self.bindings.retain(|_, bots| !bots.is_empty());
     }
 
+    /// Returns `true` if the user `uid` is a bot of the plugin.
     pub fn is_bound(&self, plugin_no: &str, uid: &str) -> bool {
         self.bindings.get(plugin_no).is_some_and(|bots| bots.contains_key(uid))
     }
@@ -271,19 +311,21 @@ impl InstalledPlugin {
         self.secrets.contains(name) || self.field(name).is_some_and(|field| field.r#type == "secret")
     }
 
-    /// What fits the plugin's present version: for one value of another type the PDK would drop them all.
+    /// Returns the configuration values that match the fields of the plugin's current version. Upstream's plugin
+    /// development kit (PDK) drops the whole configuration if one value has the wrong type.
     fn compatible_config(&self) -> Option<PluginConfig> {
         let mut config = self.config.clone()?;
         config.retain(|name, value| self.field(name).is_some_and(|field| matches_field_type(field, value)));
         Some(config)
     }
 
-    /// As the plugin gets it. Empty while it was never configured, so that it keeps its own defaults.
+    /// Returns the configuration as it is sent to the plugin. Empty if the plugin was never configured, so that it
+    /// keeps its own defaults.
     pub(super) fn config_json(&self) -> Vec<u8> {
         self.compatible_config().map(|config| Value::Object(config).to_string().into_bytes()).unwrap_or_default()
     }
 
-    /// Takes the secrets of its configuration out of something that it printed.
+    /// Masks the configured secrets in a line of plugin output.
     pub(super) fn mask_secrets(&self, text: &mut String) {
         let secrets = self.config.iter().flatten().filter(|(name, _)| self.is_secret(name));
         for secret in secrets.filter_map(|(_, value)| value.as_str()).filter(|secret| !secret.is_empty()) {
@@ -292,7 +334,7 @@ impl InstalledPlugin {
         }
     }
 
-    /// Its configuration without the secrets.
+    /// Returns the configuration with all secrets masked.
     #[must_use]
     pub fn masked_config(&self) -> PluginConfig {
         let mut config = self.compatible_config().unwrap_or_default();
@@ -306,7 +348,7 @@ impl InstalledPlugin {
         for (name, value) in requested.into_iter().filter(|(_, value)| !value.is_null()) {
             let Some(field) = self.field(&name) else {
                 let names: Vec<&str> = self.info.fields().iter().map(|field| field.name.as_str()).collect();
-                return Err(format!("the plugin's config has no field {name:?}; it has {names:?}"));
+                return Err(format!("the plugin's config has no field {name:?}; its fields are {names:?}"));
             };
             if !matches_field_type(field, &value) {
                 return Err(format!("config.{name} must be a {}", field.r#type.replace("secret", "string")));

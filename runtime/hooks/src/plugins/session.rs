@@ -1,4 +1,5 @@
-//! One connection, from its first frame to its end (backend-integration 3.3).
+//! Serves one plugin connection: the handshake, the socket I/O, request dispatch and shutdown (backend-integration
+//! 3.3).
 
 use super::conn::{CloseReason, PluginConn, QueuedFrame};
 use super::frame::{self, Frame, Request};
@@ -21,10 +22,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wukong_util::sync::lock;
 
-/// Room for one read.
+/// Minimum free space in the input buffer before each socket read, in bytes.
 const READ_BUFFER_BYTES: usize = 16 * 1_024;
 
-/// A request with its share of `limits::QUEUED_REQUEST_BYTES_MAX`.
+/// A request, and the permit that counts its size against `limits::QUEUED_REQUEST_BYTES_MAX`.
 type QueuedRequest = (Request, OwnedSemaphorePermit);
 
 struct FrameReader {
@@ -52,10 +53,11 @@ impl FrameReader {
 struct Session {
     plugins: Arc<Plugins>,
     conn: Arc<PluginConn>,
-    /// `None`: the server did not start it.
+    /// The plugin's process, or `None` if the server did not start it.
     process: Option<Arc<Process>>,
 }
 
+/// Serves a connection until it closes. Only processes of root or of the server's user are accepted.
 pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
     let trusted_uids = [0, rustix::process::geteuid().as_raw()];
     let Some(peer) = stream.peer_cred().ok().filter(|peer| trusted_uids.contains(&peer.uid())) else { return };
@@ -77,7 +79,8 @@ pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
         close_reason = conn.closed() => close_reason,
     };
     if let (CloseReason::Fault(reason), None) = (&close_reason, &session.process) {
-        tracing::warn!("the plugin {} is disconnected: {reason}", output::printable(conn.plugin_no.as_bytes()));
+        let plugin_no = output::printable(conn.plugin_no.as_bytes());
+        tracing::warn!(plugin = %plugin_no, error = %reason, "plugin disconnected after a fault");
     }
     conn.close(close_reason);
     if session.is_current() {
@@ -86,7 +89,8 @@ pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
     host.abandon_streams().await;
 }
 
-/// Never waits for anything but the socket, so heartbeats and answers get through however many requests wait.
+/// Reads and dispatches frames. It only ever waits for the socket, so queued requests cannot delay heartbeats and
+/// responses.
 async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::Sender<QueuedRequest>) -> CloseReason {
     let mut unsolicited_limiter = RateLimiter::per_second(limits::UNSOLICITED_FRAMES_PER_SECOND);
     let queue_bytes = Arc::new(Semaphore::new(limits::QUEUED_REQUEST_BYTES_MAX));
@@ -98,7 +102,7 @@ async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::S
                     queue_bytes.clone().try_acquire_many_owned((request.path.len() + request.body.len()) as u32);
                 if !permit.is_ok_and(|permit| requests.try_send((request, permit)).is_ok()) {
                     return CloseReason::Fault(
-                        "it floods the server with requests, without waiting for the answers".to_owned(),
+                        "the plugin floods the server with requests without waiting for responses".to_owned(),
                     );
                 }
                 true
@@ -111,7 +115,7 @@ async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::S
             Ok(Frame::Connect { .. } | Frame::Other) => false,
         };
         if !is_expected && !unsolicited_limiter.try_acquire(1) {
-            return CloseReason::Fault("it floods the server with frames that nobody asked for".to_owned());
+            return CloseReason::Fault("the plugin floods the server with frames that were not requested".to_owned());
         }
     }
 }
@@ -123,7 +127,7 @@ async fn write_loop(mut socket_writer: OwnedWriteHalf, mut queued_frames: mpsc::
             Ok(Err(_)) => break,
             Err(_) => {
                 return CloseReason::Fault(format!(
-                    "it hangs: it has not read a frame within {:?}",
+                    "the plugin hangs: it did not read a frame within {:?}",
                     limits::CALL_TIMEOUT
                 ));
             }
@@ -135,7 +139,7 @@ async fn write_loop(mut socket_writer: OwnedWriteHalf, mut queued_frames: mpsc::
     CloseReason::Closed
 }
 
-/// `None`: there is no such path.
+/// Writes the response to request `id`. A `result` of `None` means that the path is unknown.
 async fn respond(conn: &PluginConn, id: u64, result: Option<Result<Vec<u8>, String>>) {
     let (status, body) = match result {
         Some(Ok(body)) => (frame::OK, body),
@@ -146,24 +150,25 @@ async fn respond(conn: &PluginConn, id: u64, result: Option<Result<Vec<u8>, Stri
 }
 
 impl Session {
-    /// Whether its number stands for this connection.
+    /// Returns `true` if this is the registered connection for its plugin number.
     fn is_current(&self) -> bool {
         lock(&self.plugins.state).conns.get(&self.conn.plugin_no).is_some_and(|conn| Arc::ptr_eq(conn, &self.conn))
     }
 
-    /// Ends a connection that does not start, or is dismissed.
+    /// Returns when the connection must be closed: the plugin did not register in time, or a stop was requested and the
+    /// stop timeout has expired.
     async fn watch_for_stop(&self) -> CloseReason {
         if timeout(limits::HANDSHAKE_TIMEOUT, self.conn.wait_for_stop_request()).await.is_err() && !self.is_current() {
             return CloseReason::Closed;
         }
         self.conn.wait_for_stop_request().await;
-        // It mostly ends the connection by itself, once it has finished what it was doing.
+        // The plugin usually closes the connection before the timeout, after it has finished its current work.
         let stop_timeout = self.plugins.context.stop_timeout;
         let _ = tokio::join!(self.conn.request("/stop", &[], stop_timeout), sleep(stop_timeout));
         CloseReason::Closed
     }
 
-    /// Begins requests in the order in which they came.
+    /// Starts requests in arrival order, within the rate and concurrency limits.
     async fn serve_requests(
         &self,
         host: &Arc<HostApi>,
@@ -185,13 +190,13 @@ impl Session {
                     respond(&conn, id, host.handle_request(&path, body).await).await;
                 });
             } else {
-                respond(&self.conn, id, Some(Err("/plugin/start has to come first".to_owned()))).await;
+                respond(&self.conn, id, Some(Err("/plugin/start must be the first request".to_owned()))).await;
             }
         }
         CloseReason::Closed
     }
 
-    /// Answers `/plugin/start`. False: it is refused.
+    /// Handles `/plugin/start`. Returns `false` if the plugin is rejected.
     async fn handle_start(&self, id: u64, info: Bytes) -> bool {
         let result = self.register(info).await;
         let error = result.as_ref().err().cloned();
@@ -199,7 +204,7 @@ impl Session {
         sleep(limits::WARM_UP_DELAY).await;
         let plugin_no = &self.conn.plugin_no;
         if let Some(reason) = error {
-            tracing::warn!("the plugin {} is refused: {reason}", output::printable(plugin_no.as_bytes()));
+            tracing::warn!(plugin = %output::printable(plugin_no.as_bytes()), error = %reason, "plugin rejected");
             self.conn.request_stop();
             return false;
         }
@@ -207,10 +212,12 @@ impl Session {
             self.conn.start_serving();
             state.pending_startup.retain(|other| other != plugin_no);
         });
-        tracing::info!("the plugin {plugin_no} runs");
+        tracing::info!(plugin = %plugin_no, "plugin started");
         true
     }
 
+    /// Validates and installs the plugin, and replaces any previous connection with the same plugin number. Returns the
+    /// encoded `StartupResp`.
     async fn register(&self, info: Bytes) -> Result<Vec<u8>, String> {
         let Self { plugins, conn, process } = self;
         if info.len() > limits::INFO_BYTES_MAX {
@@ -219,17 +226,26 @@ impl Session {
         let info = PluginInfo::decode(info).map_err(|e| e.to_string())?;
         check_plugin_no(&info.no)?;
         if info.no != conn.plugin_no {
-            return Err("the number in /plugin/start has to be the uid of connect".to_owned());
+            return Err("the plugin number in /plugin/start must equal the uid in the connect frame".to_owned());
         }
         match process {
             Some(process) => process.attach(plugins, conn)?,
             None if plugins.options.socket.is_some() => {}
-            None => return Err("this server did not start it; set plugin.socketPath to run plugins by hand".to_owned()),
+            None => {
+                return Err(
+                    "this server did not start the plugin; set plugin.socketPath to run plugins manually".to_owned()
+                );
+            }
         }
         let sandbox = plugins.sandbox_root().join(&conn.plugin_no);
-        // Many plugins keep nothing, and the directory may be mounted read-only.
+        // A failure is not fatal: many plugins store no files, and the directory may be mounted read-only.
         if let Err(e) = create_private_dir(&sandbox) {
-            tracing::warn!("the plugin {} can keep no files: cannot make {}: {e}", conn.plugin_no, sandbox.display());
+            tracing::warn!(
+                plugin = %conn.plugin_no,
+                path = %sandbox.display(),
+                error = %e,
+                "failed to create the plugin's sandbox directory; the plugin cannot store files"
+            );
         }
         let file = process.as_ref().map(|process| process.file.clone());
         let standalone = plugins.context.cluster.is_none();

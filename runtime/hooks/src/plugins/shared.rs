@@ -1,21 +1,23 @@
-//! Configurations and bindings as the nodes of a cluster exchange them: an observed-remove set. Copies may be merged in any order and any
-//! number of times, and come out equal. Nothing is kept of what was removed: a copy whose version covers an entry that it lacks has removed it.
+//! The plugin configurations and bindings that the nodes of a cluster replicate, as an observed-remove set (a CRDT).
+//!
+//! Replicas converge regardless of the order and number of merges. There are no tombstones: if a replica's version
+//! vector covers an entry that the replica does not contain, the entry was removed.
 
 use super::records::PluginConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each node the time of its last change that a copy knows.
+/// Maps each node id to the timestamp of the latest known change made by that node.
 pub type VersionVector = BTreeMap<u16, u64>;
 
-/// What an operator changes at once.
+/// Identifies the unit of change: one plugin's configuration, or one binding. `no` is the plugin number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKey {
     Config { no: String },
     Binding { no: String, uid: String },
 }
 
-/// What holds for a key. That of a binding is empty.
+/// The value of an entry: a configuration and the names of its secret fields. Both are empty for a binding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryValues {
     pub config: PluginConfig,
@@ -24,17 +26,18 @@ pub struct EntryValues {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// When (ms) and at which node it was made. It is later than all that this node knew, whatever the clocks say.
+    /// The timestamp (Unix milliseconds) and node id of the change. The timestamp is greater than all that the node
+    /// knew at the time, even if clocks are skewed.
     pub made: (u64, u16),
     pub key: EntryKey,
     pub values: EntryValues,
 }
 
-/// See the module.
+/// One node's replica of the cluster's plugin configurations and bindings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedState {
     pub(super) version: VersionVector,
-    /// Oldest first. Of several with one key, which were made without knowing each other, the last one holds.
+    /// The entries, oldest first. Concurrent changes can leave several entries with the same key; the last one wins.
     pub(super) entries: Vec<Entry>,
 }
 
@@ -51,7 +54,7 @@ impl SharedState {
         self.version.iter().any(|(node, at)| !covers(other, (*at, *node)))
     }
 
-    /// `None` removes.
+    /// Sets the value of `key` as a change made by `node`. `None` removes the entry.
     pub(super) fn set(&mut self, node: u16, now_ms: u64, key: EntryKey, values: Option<EntryValues>) {
         let at = self.version.values().map(|at| at.saturating_add(1)).fold(now_ms, u64::max);
         self.version.insert(node, at);

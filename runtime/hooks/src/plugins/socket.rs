@@ -1,4 +1,5 @@
-//! The unix socket that plugins connect to. Whoever reaches it can read and send everything, so it is for the server's user alone.
+//! The Unix socket to which plugins connect. A connected process can read all messages and send as any user, so only
+//! the server's user may access the socket.
 
 use super::PluginOptions;
 use super::limits::SOCKET_PATH_MAX;
@@ -12,24 +13,25 @@ use tokio::net::UnixListener;
 
 const SOCKET_FILE_NAME: &str = "plugins.sock";
 
-/// Removes its file when it is dropped.
+/// The listening socket. Its file is removed on drop.
 pub struct PluginSocket {
     pub listener: UnixListener,
     pub path: PathBuf,
-    /// Its folder was made for it.
+    /// `true` if the parent directory was created for this socket and is also removed on drop.
     owns_dir: bool,
 }
 
-/// The absolute path.
+/// Checks that plugins can connect to a socket at `path`, and returns the absolute path.
 ///
 /// # Errors
-/// Plugins could not connect to it (backend-integration 3.1).
+/// Returns an error if the absolute path is too long, is not UTF-8 or contains uppercase characters
+/// (backend-integration 3.1).
 pub fn check_socket_path(path: &Path) -> Result<PathBuf, String> {
     let path = std::path::absolute(path).map_err(|e| e.to_string())?;
     let display_path = path.display();
     if path.to_str().is_none_or(|text| text != text.to_lowercase()) {
         return Err(format!(
-            "{display_path} has capital letters, and plugins turn the path into lower case: choose one without"
+            "{display_path} contains capital letters, but plugins convert it to lowercase: choose a lowercase path"
         ));
     }
     if path.as_os_str().len() > SOCKET_PATH_MAX {
@@ -45,18 +47,18 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 }
 
 impl PluginSocket {
-    /// Where the operator said; else in the data directory; else, where that path will not do, among the temporary files.
+    /// Binds the socket at the configured path. Without one, tries the data directory and then temporary directories.
     pub fn open(options: &PluginOptions, data_dir: &Path) -> io::Result<Self> {
         if let Some(path) = &options.socket {
             path.parent().map_or(Ok(()), create_private_dir)?;
             return Self::bind(path, false);
         }
-        // The same after a crash, so that plugins which outlived it come back and are told to stop.
+        // Use the same path after a crash, so that orphaned plugins reconnect and can be stopped.
         let stable_suffix = u64::from(crc32fast::hash(data_dir.as_os_str().as_bytes()));
         Self::bind(&data_dir.join(SOCKET_FILE_NAME), false)
             .or_else(|_| Self::bind_in_temp_dir(&std::env::temp_dir(), stable_suffix))
             .or_else(|_| Self::bind_in_temp_dir(Path::new("/tmp"), stable_suffix))
-            // Another user may have taken that name.
+            // Another user may have created a directory with the predictable name.
             .or_else(|_| Self::bind_in_temp_dir(Path::new("/tmp"), getrandom::u64().unwrap_or_default()))
     }
 
@@ -67,14 +69,14 @@ impl PluginSocket {
         create_private_dir(&dir)?;
         let metadata = fs::symlink_metadata(&dir)?;
         if !metadata.is_dir() || metadata.uid() != uid || metadata.mode() & 0o077 != 0 {
-            return Err(io::Error::other(format!("{} is not this user's alone", dir.display())));
+            return Err(io::Error::other(format!("{} is not a private directory of the current user", dir.display())));
         }
         Self::bind(&path, true)
     }
 
     fn bind(path: &Path, owns_dir: bool) -> io::Result<Self> {
         let path = check_socket_path(path).map_err(io::Error::other)?;
-        // Only what a dead server left is removed: not another server's socket, and no other file.
+        // Remove only a stale socket of a dead server, never a live socket or another kind of file.
         let is_socket = fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.file_type().is_socket());
         let is_refused = |e: io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
         if is_socket && std::os::unix::net::UnixStream::connect(&path).is_err_and(is_refused) {

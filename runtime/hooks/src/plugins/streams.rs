@@ -1,4 +1,5 @@
-//! `/stream/*` on top of message events (backend-integration 4.5): an answer that people read while it is written.
+//! Implements the `/stream/*` plugin requests with message events (backend-integration 4.5). A stream is a message that
+//! users can read while the plugin is still writing it.
 
 use super::host::{HostApi, to_send_request};
 use super::limits;
@@ -12,7 +13,8 @@ use wukong_api::api::{ApiRequest, EventRequest};
 use wukong_proto::Setting;
 use wukong_util::sync::lock;
 
-/// A message needs a payload, and the PDK opens a stream without one unless told otherwise.
+/// The default payload. A message must have a payload, but upstream's plugin development kit (PDK) opens a stream
+/// without one by default.
 const EMPTY_TEXT: &str = r#"{"type":1,"content":""}"#;
 const NOT_OPEN: &str = "no stream with this streamNo is open";
 
@@ -20,7 +22,7 @@ const NOT_OPEN: &str = "no stream with this streamNo is open";
 pub type OpenStreams = HashMap<String, OpenStream>;
 
 pub struct OpenStream {
-    /// What all its events have in common.
+    /// The fields that all events of the stream share.
     event_template: EventRequest,
     event_count: u64,
     last_used: Instant,
@@ -30,7 +32,7 @@ impl OpenStream {
     fn next_event(&mut self, kind: &str, payload: &Value) -> ApiRequest {
         (self.event_count, self.last_used) = (self.event_count + 1, Instant::now());
         ApiRequest::AppendEvent(Box::new(EventRequest {
-            // With the time, since a stream may be opened again by its `client_msg_no`.
+            // Include the time to keep ids unique when a stream is reopened with the same `client_msg_no`.
             event_id: format!("{}-{}-{}", self.event_template.message_id, now_ms(), self.event_count).into(),
             event_type: kind.into(),
             payload: payload.to_string().into(),
@@ -39,7 +41,8 @@ impl OpenStream {
     }
 }
 
-/// Plugins write each piece as a text message. Whatever is none is taken for the text itself.
+/// Extracts the text of a chunk. Plugins encode each chunk as a JSON text message; any other payload is used as plain
+/// text.
 fn chunk_text(payload: &[u8]) -> String {
     #[derive(Deserialize)]
     struct TextChunk {
@@ -67,7 +70,8 @@ impl HostApi {
             client_msg_no: result.client_msg_no,
             ..EventRequest::default()
         };
-        // Once more: were the number taken meanwhile, text for one channel would go to another.
+        // Check again, because a concurrent request may have opened the same stream number. Replacing that stream would
+        // send its text to the wrong channel.
         self.check_can_open(&stream_no)?;
         lock(&self.streams)
             .insert(stream_no.clone(), OpenStream { event_template, event_count: 0, last_used: Instant::now() });
@@ -77,13 +81,13 @@ impl HostApi {
     fn check_can_open(&self, stream_no: &str) -> Result<(), String> {
         let mut streams = lock(&self.streams);
         if streams.contains_key(stream_no) {
-            return Err("a stream with this clientMsgNo is open already".to_owned());
+            return Err("a stream with this clientMsgNo is already open".to_owned());
         }
         if streams.len() >= limits::STREAMS_MAX {
             streams.retain(|_, stream| stream.last_used.elapsed() < limits::STREAM_IDLE_TIMEOUT);
         }
         if streams.len() >= limits::STREAMS_MAX {
-            return Err(format!("{} streams are open: close some", limits::STREAMS_MAX));
+            return Err(format!("the limit of {} open streams is reached: close some", limits::STREAMS_MAX));
         }
         Ok(())
     }
@@ -105,7 +109,8 @@ impl HostApi {
         Ok(())
     }
 
-    /// The connection has ended: what was written is stored, and readers stop waiting for more.
+    /// Ends all open streams with `stream.error` after the connection has closed. This stores the text written so far,
+    /// and clients stop waiting for more.
     pub async fn abandon_streams(&self) {
         let streams = std::mem::take(&mut *lock(&self.streams));
         for mut stream in streams.into_values() {

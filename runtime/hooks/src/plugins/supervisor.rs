@@ -1,4 +1,5 @@
-//! The plugins' thread: it watches the directory, and takes connections.
+//! The main loop of the plugin thread. It scans the plugin directory, starts and stops processes to match it, and
+//! accepts connections.
 
 use super::socket::PluginSocket;
 use super::{Plugins, limits, process, session};
@@ -16,7 +17,7 @@ use tokio::time::MissedTickBehavior;
 use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
 
-/// By what a change of a file is noticed.
+/// The file metadata that is compared to detect a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct FileVersion {
     inode: u64,
@@ -25,7 +26,7 @@ pub struct FileVersion {
     modified: Option<SystemTime>,
 }
 
-/// The version of a file that should run, and the socket for it. `None`: none.
+/// The file version that should run and the socket path to pass to it. `None` means that the process should stop.
 pub type DesiredProcess = Option<(FileVersion, PathBuf)>;
 
 impl FileVersion {
@@ -48,7 +49,8 @@ impl FileVersion {
     }
 }
 
-/// Hidden files are what editors and copying programs leave.
+/// Lists the `*.wkp` files in `dir`. Hidden files are skipped, because editors and copy tools use them as temporary
+/// files.
 fn scan_dir(dir: &Path) -> io::Result<BTreeMap<String, FileVersion>> {
     let mut files = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
@@ -64,7 +66,8 @@ fn scan_dir(dir: &Path) -> io::Result<BTreeMap<String, FileVersion>> {
     Ok(files)
 }
 
-/// Until there is a plugin, it has no event loop, no socket and no open file.
+/// Runs the plugin thread until shutdown. The event loop and the socket are only created when a plugin exists or a
+/// socket path is configured.
 pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
     let mut supervisor = Supervisor::new(plugins.clone());
     while !*stopping.borrow() {
@@ -72,14 +75,14 @@ pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
         if !expects_plugins && supervisor.scan().is_none_or(|files| files.is_empty()) {
             std::thread::park_timeout(limits::IDLE_SCAN_INTERVAL);
         } else if plugins.context.core.not_ready_reason().is_some() {
-            // Plugins call the server as soon as they start.
+            // Wait for the shards, because plugins call the server as soon as they start.
             std::thread::park_timeout(limits::READY_POLL_INTERVAL);
         } else {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => return runtime.block_on(supervisor.serve(&mut stopping)),
-                Err(e) => {
-                    supervisor.warn(format!("plugins cannot be run: {e}. Raise the limit of open files (ulimit -n)."))
-                }
+                Err(e) => supervisor.warn(format!(
+                    "failed to create the plugin event loop: {e}. Raise the open file limit (ulimit -n)."
+                )),
             }
             plugins.update(|state| state.pending_startup.clear());
             std::thread::park_timeout(limits::IDLE_SCAN_INTERVAL);
@@ -90,21 +93,23 @@ pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
 struct Supervisor {
     plugins: Arc<Plugins>,
     socket: Option<PluginSocket>,
-    /// What is in the directory, and from when on it counts as complete.
+    /// The plugin files by name, each with the time from which it is considered completely written.
     files: BTreeMap<String, (FileVersion, Instant)>,
+    /// The desired state and the supervising task of each file, by name.
     supervised: BTreeMap<String, (watch::Sender<DesiredProcess>, JoinHandle<()>)>,
     log_limiter: LogLimiter<String>,
 }
 
 impl Supervisor {
     fn new(plugins: Arc<Plugins>) -> Self {
-        // What lay there before the server started is not waited for.
+        // At startup, the file's age counts toward the delay, so that old files start immediately.
         let stable_at = |version: FileVersion| Instant::now() + limits::FILE_STABLE_DELAY.saturating_sub(version.age());
         let scanned = scan_dir(&plugins.dir).unwrap_or_default().into_iter();
         let files = scanned.map(|(name, version)| (name, (version, stable_at(version)))).collect();
         Self { plugins, socket: None, files, supervised: BTreeMap::new(), log_limiter: LogLimiter::default() }
     }
 
+    /// Logs a warning, with a rate limit for each distinct text.
     fn warn(&mut self, text: String) {
         if self.log_limiter.should_log(text.clone(), Instant::now()) {
             tracing::warn!("{text}");
@@ -123,7 +128,7 @@ impl Supervisor {
                     self.ensure_listening();
                     self.reconcile_processes();
                     self.expire_absent_plugins(started_at);
-                    // Only here, which also bounds how often plugins can connect.
+                    // Free connection capacity only on a tick. This also limits the rate of new connections.
                     while sessions.try_join_next().is_some() {}
                     accepting = true;
                 }
@@ -139,7 +144,7 @@ impl Supervisor {
         for (_, task) in self.supervised.values_mut() {
             let _ = task.await;
         }
-        // For their last words.
+        // Let the output tasks log the last lines of the stopped plugins.
         tokio::task::yield_now().await;
     }
 
@@ -147,11 +152,11 @@ impl Supervisor {
         Some(self.socket.as_ref()?.listener.accept().await.ok()?.0)
     }
 
-    /// `None`: it is not known what is there, which is no reason to stop anything.
+    /// Scans the plugin directory. Returns `None` if the scan fails; running plugins must not be stopped in that case.
     fn scan(&mut self) -> Option<BTreeMap<String, FileVersion>> {
         let dir = self.plugins.dir.clone();
         scan_dir(&dir)
-            .map_err(|e| self.warn(format!("cannot look for plugins in {} (plugin.dir): {e}", dir.display())))
+            .map_err(|e| self.warn(format!("failed to scan the plugin directory {} (plugin.dir): {e}", dir.display())))
             .ok()
     }
 
@@ -165,18 +170,20 @@ impl Supervisor {
     }
 
     fn ensure_listening(&mut self) {
-        // Whoever clears away old temporary files may have taken it.
+        // A cleaner of old temporary files may have deleted the socket file.
         self.socket.take_if(|socket| !socket.path.exists());
         if self.socket.is_none() {
             match PluginSocket::open(&self.plugins.options, &self.plugins.context.data_dir) {
                 Ok(socket) => self.socket = Some(socket),
-                Err(e) => self
-                    .warn(format!("plugins wait for their socket: {e}. Choose another path with plugin.socketPath.")),
+                Err(e) => self.warn(format!(
+                    "failed to open the plugin socket: {e}. Choose another path with plugin.socketPath."
+                )),
             }
         }
     }
 
-    /// Starts what is new, and stops what is gone. While a file changes, its old version runs on.
+    /// Starts processes for new files and stops those of removed files. While a file is being changed, its old version
+    /// keeps running.
     fn reconcile_processes(&mut self) {
         let set_desired = |desired: &watch::Sender<DesiredProcess>, target: DesiredProcess| {
             if *desired.borrow() != target {
@@ -201,14 +208,14 @@ impl Supervisor {
         }
         if self.files.len() > limits::PROCESSES_MAX {
             self.warn(format!(
-                "only {} of the {} plugins are run: remove some",
+                "only {} of the {} plugin files can run: remove some",
                 limits::PROCESSES_MAX,
                 self.files.len()
             ));
         }
     }
 
-    /// Stops waiting for plugins that do not come.
+    /// Applies the timeouts for plugins that are absent, uninstalled, or not yet connected after a server start.
     fn expire_absent_plugins(&self, started_at: Instant) {
         let mut guard = lock(&self.plugins.state);
         let state = &mut *guard;
@@ -223,7 +230,7 @@ impl Supervisor {
         state.uninstalled.retain(|(_, since)| since.elapsed() < limits::ABSENCE_TIMEOUT);
         if started_at.elapsed() >= limits::STARTUP_WAIT_TIMEOUT {
             for plugin_no in state.pending_startup.drain(..) {
-                tracing::warn!("the plugin {plugin_no} does not run yet, and messages wait for it no longer");
+                tracing::warn!(plugin = %plugin_no, "plugin did not start in time; messages no longer wait for it");
             }
         }
         if previous_counts != (state.last_seen.len(), state.pending_startup.len(), state.uninstalled.len()) {

@@ -1,5 +1,7 @@
-//! Search in a cluster. Every node has a whole index, and each index is a receiver of its own, whom the leaders of all slots tell. So a
-//! query needs no other index, and what a node has missed is owed to it like anything else.
+//! Search in a cluster. Every node has a complete index, so a query never needs the index of another node.
+//!
+//! Each index is a separate hook receiver, and the leaders of all slots deliver messages to it. Messages that a node
+//! misses while it is unreachable remain pending as ordinary hook tasks.
 
 use super::maintenance::Backlog;
 use super::terms::Document;
@@ -19,9 +21,9 @@ const _: () = assert!(Receiver::SEARCH.0 as usize + BOOTSTRAP_NODES_MAX <= Recei
 /// Node RPCs between the search indexes of a cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum SearchRpc {
-    /// Messages to add to the node's index.
+    /// Adds a batch of messages, encoded with postcard, to the node's index.
     Index(Base64Bytes),
-    /// Response: the number of messages that the node has yet to deliver to this index.
+    /// Requests the [`Backlog`] of messages that the node has yet to deliver to this index.
     IndexBacklog(Receiver),
 }
 
@@ -31,21 +33,22 @@ impl Rpc for SearchRpc {
     }
 }
 
-/// The index of a node.
+/// The index of one cluster node.
 struct Member {
     node: NodeId,
-    /// When it may be sent more. Held while something is under way.
+    /// The earliest time for the next batch. The lock is held while a batch is in flight.
     next_send_at: tokio::sync::Mutex<Instant>,
 }
 
-/// See the module.
+/// The indexes of all cluster nodes, as seen from the local node.
 pub(super) struct ClusterIndexes {
     cluster: Arc<Cluster>,
     members: BTreeMap<Receiver, Member>,
-    /// The links over which this node's index has caught up.
+    /// The peer links that existed when the local index last caught up.
     caught_up_links: Mutex<Vec<PeerProcess>>,
 }
 
+/// Returns the receiver id of a node's index. `rank` is the node's position among the sorted node ids.
 fn receiver_for_rank(rank: usize) -> Receiver {
     Receiver(Receiver::SEARCH.0 + rank as u16)
 }
@@ -61,7 +64,7 @@ impl ClusterIndexes {
         receiver_for_rank(self.cluster.rank())
     }
 
-    /// All indexes, with what operators call them.
+    /// Returns the receiver id and display name of every index.
     pub fn receivers(&self) -> Vec<(Receiver, String)> {
         self.members.iter().map(|(to, member)| (*to, format!("search@{}", member.node))).collect()
     }
@@ -71,7 +74,7 @@ impl ClusterIndexes {
         self.cluster.link(node).map(drop).ok_or_else(|| Error::RemoteNode(format!("there is no link to node {node}")))
     }
 
-    /// Returns when the index of another node has them on disk.
+    /// Sends documents to the index of another node and waits until they are on its disk.
     pub async fn send(&self, to: Receiver, documents: Vec<Document>) -> Result<(), Error> {
         let Member { node, next_send_at } = self.members.get(&to).ok_or(Error::UnexpectedResponse)?;
         let mut next_send_at = next_send_at.lock().await;
@@ -85,12 +88,14 @@ impl ClusterIndexes {
             .map_err(|error| Error::RemoteNode(error.msg))
     }
 
+    /// Returns `true` if the local index may be missing messages: the node has no links, or has not caught up since a
+    /// link was established.
     pub fn is_lagging(&self) -> bool {
         let (links, caught_up_links) = (self.cluster.links(), lock(&self.caught_up_links));
         links.is_empty() || links.iter().any(|link| !caught_up_links.contains(link))
     }
 
-    /// What all nodes owe this one's index.
+    /// Returns the backlog for the local index, summed over all connected nodes.
     pub async fn total_backlog(&self, search: &Search) -> Result<Backlog, Error> {
         let routes_before = self.cluster.routes().await;
         let (mut backlog, mut queried_nodes) =
@@ -101,7 +106,7 @@ impl ClusterIndexes {
             backlog.add(response.unwrap_or_else(|error| Backlog { waiting: 0, more: true, error: error.msg }));
             queried_nodes.push(node);
         }
-        // The debts of a slot that moved meanwhile, or has no leader, were counted by nobody.
+        // The sum misses the hook tasks of a slot that moved during the queries or whose leader was not queried.
         let routes_after = self.cluster.routes().await;
         backlog.more |= routes_before != routes_after
             || routes_after.is_none_or(|routes| routes.iter().any(|r| !queried_nodes.contains(&r.leader.node())));
@@ -110,10 +115,10 @@ impl ClusterIndexes {
 }
 
 impl Search {
-    /// Adds what another node has sent.
+    /// Adds the documents of a [`SearchRpc::Index`] request to the local index.
     ///
     /// # Errors
-    /// It is not understood, or the index cannot be written.
+    /// Returns an error if the data is malformed or the index cannot be written.
     pub async fn add_remote_documents(&self, packed: Base64Bytes) -> Result<(), Error> {
         self.check_space()?;
         self.run_on(&self.writer, move |index| {
@@ -123,7 +128,8 @@ impl Search {
         .await
     }
 
-    /// Notices when the index has got what it missed for want of a link. In a cluster it runs as long as the node does.
+    /// Detects when the local index has caught up after a link was down. Runs until shutdown in a cluster, and returns
+    /// immediately on a standalone node.
     pub(super) async fn watch_links(self: Arc<Self>) {
         let Some(indexes) = &self.cluster_indexes else { return };
         let mut idle_polls = 0;
@@ -132,7 +138,7 @@ impl Search {
             let links = indexes.cluster.links();
             if !indexes.cluster.unlinked_nodes().is_empty() && indexes.cluster.count_leaderless_slots().await != Some(0)
             {
-                // A node that this one does not reach may still lead.
+                // An unreachable node may still lead a slot and accept messages that this index does not receive.
                 lock(&indexes.caught_up_links).clear();
                 idle_polls = 0;
             } else if indexes.is_lagging()

@@ -1,4 +1,5 @@
-//! The index as a receiver of stored messages and of ended lanes.
+//! Connects the index to the hook system. The index receives two feeds: stored messages, and the ended lanes of
+//! streamed messages.
 
 use super::terms::Document;
 use super::{Error, Search, limits};
@@ -16,7 +17,8 @@ use wukong_api::store::hooks::EndedStream;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
-/// Nobody could find commands, or messages of channels that are in no list of conversations.
+/// Returns the feeds of all indexes. They exclude commands and channel types without conversations, because no query
+/// could return those messages.
 pub fn hook_config(search: &Search) -> HookConfig {
     let feed = |to, kind, batch_size| FeedConfig {
         batch_size,
@@ -41,11 +43,12 @@ impl HookCaller for Search {
     fn call(self: Arc<Self>, call: HookCall) -> CallFuture {
         Box::pin(async move {
             let HookPayload::Notify { items, .. } = call.payload else {
-                return HookResult::Failed("search checks nothing".into());
+                return HookResult::Failed("the search index is not an interceptor".into());
             };
             match self.index_items(call.to, items).await {
                 Ok(()) => HookResult::Accepted,
-                // One message may be to blame, which must not hold up the others.
+                // A single message may be the cause. `Failed` lets the shard isolate it, so that it does not block the
+                // others.
                 Err(error @ Error::Core(Refusal::Invalid(_) | Refusal::Store(StoreFault::Corrupt))) => {
                     HookResult::Failed(error.to_string().into())
                 }
@@ -73,7 +76,8 @@ impl Search {
                 HookItem::Offline { .. } | HookItem::Status { .. } => continue,
             };
             for record in records {
-                // Read from the store, whatever the item says: a rebuild is told of no lanes, and only the store knows which are private.
+                // Always read the lanes from the store. A rebuild delivers no lane items, and only the store knows
+                // which lanes are private.
                 let lanes = self.read_lanes(&channel, &record).await?;
                 let stream_texts =
                     lanes.iter().filter(|l| l.status.is_terminal()).filter_map(|l| parse_text(&l.snapshot)).collect();
@@ -89,7 +93,8 @@ impl Search {
         add(documents).await
     }
 
-    /// Lanes belong to a `client_msg_no`; the message id of an event is only what its producer said.
+    /// Returns the messages to which an ended lane belongs. The lookup uses `client_msg_no`, because the message id in
+    /// an event is an unverified value from its producer.
     async fn stream_messages(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
         let locator = ChannelLocator {
             login_uid: Text::EMPTY,
@@ -106,7 +111,7 @@ impl Search {
         }
     }
 
-    /// The lanes of a message that all its readers may see, by the seq of their last event.
+    /// Returns the lanes of a message that are visible to all of its readers, ordered by the seq of their last event.
     pub(super) async fn read_lanes(&self, channel: &ChannelKey, record: &Record) -> Result<Vec<Lane>, Error> {
         if !record.setting.stream() {
             return Ok(Vec::new());
@@ -121,7 +126,7 @@ impl Search {
         };
         match self.call_core(ApiRequest::EventSync(Box::new(query))).await {
             Ok(ApiResponse::Events(lanes, _)) => Ok(lanes),
-            // No event can name such a message.
+            // The message's ids are not valid in an event request, so it cannot have events.
             Err(Error::Core(Refusal::Invalid(_))) => Ok(Vec::new()),
             other => other.and(Err(Error::UnexpectedResponse)),
         }

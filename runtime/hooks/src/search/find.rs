@@ -1,4 +1,5 @@
-//! The way of a query: the core says what the user may read, the index where the matches are, and the logs have the messages.
+//! Executes a query in three steps: get the user's readable channels from the shards, find the matches in the index,
+//! and read the messages from the channel logs.
 
 use super::query::{Match, Query};
 use super::{Error, Search, limits};
@@ -13,7 +14,8 @@ use wukong_api::store::Record;
 use wukong_api::store::events::MessageEvents;
 use wukong_util::sync::lock;
 
-/// What the index has found. The messages are not read yet.
+/// The result of [`Search::find`]: the locations of the matching messages. It counts against the limit of concurrent
+/// queries until it is dropped.
 pub struct Matches<'a> {
     total: usize,
     page: Vec<Match>,
@@ -21,23 +23,25 @@ pub struct Matches<'a> {
 }
 
 impl Matches<'_> {
-    /// About as much memory will the messages take.
+    /// Returns the approximate memory in bytes that the messages of the page will need.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.page.iter().map(|hit| hit.bytes).sum()
     }
 }
 
-/// A page of messages.
+/// One page of search results.
 pub struct Hits {
-    /// Of all pages, as far as they are counted.
+    /// The number of matches on all pages. Counting stops at [`limits::MATCH_COUNT_MAX`] or at the first match after
+    /// this page, whichever is later.
     pub total: usize,
-    /// Newest first, with their channels in stored form.
+    /// The messages, newest first, each with the stored key of its channel.
     pub messages: Vec<(ChannelKey, Record)>,
+    /// The visible lanes of the streamed messages, by message id.
     pub events: Events,
 }
 
-/// Ends the statement under way when nobody waits for it any more.
+/// Interrupts the running SQLite statement when dropped, that is, when the query times out or is canceled.
 #[derive(Default)]
 struct InterruptGuard(Arc<Mutex<Option<InterruptHandle>>>);
 
@@ -50,10 +54,10 @@ impl Drop for InterruptGuard {
 }
 
 impl Search {
-    /// Asks the index.
+    /// Finds the matches of `query` in the index. Pass the result to [`Self::read_messages`].
     ///
     /// # Errors
-    /// A limit is reached, or the core or the index cannot answer.
+    /// Returns an error if the concurrency, time or page size limit is exceeded, or if a shard or the index fails.
     pub async fn find(&self, query: &Query) -> Result<Matches<'_>, Error> {
         let permit = self.query_permits.try_acquire().map_err(|_| Error::Busy)?;
         let request = ApiRequest::ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
@@ -76,10 +80,11 @@ impl Search {
         if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
     }
 
-    /// Reads the page from the logs, which have the last word: what they do not show this user is left out.
+    /// Reads the matching messages from the channel logs. The logs are authoritative: a match is omitted if the log
+    /// does not show the message to this user.
     ///
     /// # Errors
-    /// A log cannot be read, or the page is too long.
+    /// Returns an error if a log cannot be read or the page is too large.
     pub async fn read_messages(&self, query: &Query, matches: Matches<'_>) -> Result<Hits, Error> {
         let mut seqs: BTreeMap<&ChannelKey, Vec<u64>> = BTreeMap::new();
         for hit in &matches.page {
@@ -98,7 +103,7 @@ impl Search {
         for response in self.call_core_batch(requests).await? {
             let ApiResponse::Messages(mut page) = response else { return Err(Error::UnexpectedResponse) };
             let channel = ChannelKey { id: page.channel_id, kind: page.channel_type };
-            // A log that was deleted has other messages at the same seqs.
+            // Compare the message ids, because a deleted and recreated channel has different messages at the same seqs.
             page.messages
                 .retain(|r| r.is_visible_to(&query.uid) && matches.page.iter().any(|m| m.message_id == r.message_id));
             messages.extend(page.messages.into_iter().map(|record| (channel.clone(), record)));

@@ -1,5 +1,7 @@
-//! The index on disk: one SQLite database, which holds nothing that the logs do not. When in doubt it is thrown away.
-//! Whatever touches it here blocks.
+//! The search index on disk: one SQLite database with an FTS5 table.
+//!
+//! All of its data can be derived from the channel logs, so an index that may be invalid is deleted and rebuilt. All
+//! database access in this module is blocking.
 
 use super::terms::{self, Document};
 use super::{Error, limits, order};
@@ -14,55 +16,66 @@ use wukong_api::store::retention::Deletions;
 use wukong_storage::DataDir;
 use wukong_util::sync::lock;
 
-/// Of tables and terms. An index of another format is rebuilt.
+/// The format version of the tables and terms. An index with a different version is rebuilt.
 const FORMAT: u32 = 2;
-/// The database comes first: once it is gone, the others count for nothing.
+/// The files of the index. The database is first, so that it is deleted first; without it, the other files have no
+/// effect.
 const FILES: [&str; 4] = ["index.db", "index.db-wal", "index.db-shm", "index.db-journal"];
 
-/// The rowid of `terms` and the id of `messages` are the same, and grow with time (`order.rs`).
+/// A message's rowid in `terms` equals its id in `messages`. Rowids increase with arrival time (see `order.rs`).
 const SCHEMA: &str = "
     CREATE TABLE state (id INTEGER PRIMARY KEY, json TEXT NOT NULL);
-    CREATE TABLE messages (id INTEGER PRIMARY KEY, channel INTEGER NOT NULL, seq INTEGER NOT NULL, second INTEGER NOT NULL,
-        bytes INTEGER NOT NULL, lanes INTEGER NOT NULL, expires_ms INTEGER, audience BLOB, message_id INTEGER NOT NULL UNIQUE);
+    CREATE TABLE messages (id INTEGER PRIMARY KEY, channel INTEGER NOT NULL, seq INTEGER NOT NULL, second INTEGER NOT \
+    NULL,
+        bytes INTEGER NOT NULL, lanes INTEGER NOT NULL, expires_ms INTEGER, audience BLOB, message_id INTEGER NOT \
+        NULL UNIQUE);
     CREATE INDEX expiring ON messages (expires_ms) WHERE expires_ms IS NOT NULL;
     CREATE TABLE periods (period INTEGER PRIMARY KEY, lowest INTEGER NOT NULL, highest INTEGER NOT NULL);
     CREATE VIRTUAL TABLE terms USING fts5 (text, content = '', contentless_delete = 1, tokenize = 'ascii');";
 
-/// What the index says of itself, written with every commit.
+/// The metadata of the index. It is stored as JSON, in the same transaction as the changes that it describes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct IndexState {
     format: u32,
+    /// The store id of the data directory from which the index was built, in hex.
     store: String,
-    /// The last start of the server at which it was fed.
+    /// The last server incarnation that ran with this index.
     incarnation: u64,
+    /// The number of indexed messages.
     pub messages: u64,
-    /// `None`: it has, or is owed, every message.
+    /// The progress of the current rebuild. `None` means that every message is either indexed or pending as a hook
+    /// task.
     pub rebuild: Option<RebuildProgress>,
 }
 
-/// How far a rebuild has asked for the messages of all channels.
+/// The position up to which a rebuild has requested a replay of the channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RebuildProgress {
-    /// The slots before this one are done, and its own channels up to `after`.
+    /// The current slot. All lower slots are done.
     pub slot: u16,
+    /// The id and type of the last replayed channel in `slot`, or `None` at the start of the slot.
     pub after: Option<(String, u8)>,
 }
 
-/// See the module.
+/// The SQLite database of the search index, with one write connection and a pool of read connections.
 pub struct Index {
     dir: PathBuf,
-    /// The state of an empty index of this store at this start.
+    /// The state of a new, empty index for the current store and incarnation.
     empty_state: IndexState,
     writer: Mutex<Option<Connection>>,
-    /// Connections that no query uses. Queries hold the outer lock, so that no file is removed under them.
+    /// The idle read connections. A running query holds the outer read lock, so that the files cannot be deleted during
+    /// the query.
     readers: RwLock<Mutex<Vec<Connection>>>,
-    /// As last committed; `None` while the index is not open.
+    /// The last committed state, or `None` while the index is not open.
     state: Mutex<Option<IndexState>>,
 }
 
 impl Index {
-    /// The index of this directory. It notes the start at once, so that one which fails later is not taken for a start without search.
-    /// An index that cannot be opened keeps no server from starting: it is tried again.
+    /// Opens or creates the index in the data directory.
+    ///
+    /// The current incarnation is recorded immediately. Otherwise, a server start that fails later would look like a
+    /// run without search and cause a rebuild. If the index cannot be opened, the error is logged and the server still
+    /// starts; the maintenance task retries.
     #[must_use]
     pub fn new(dir: &DataDir) -> Self {
         let (store, incarnation) = (format!("{:x}", dir.identity().store.0), dir.incarnation().0);
@@ -71,7 +84,7 @@ impl Index {
         let (writer, readers, state) = Default::default();
         let index = Self { dir: dir.search_path(), empty_state, writer, readers, state };
         if let Err(error) = index.open() {
-            tracing::warn!("{error}");
+            tracing::warn!(%error, "failed to open the search index; retrying in the background");
         }
         index
     }
@@ -80,7 +93,7 @@ impl Index {
         lock(&self.state).clone()
     }
 
-    /// Of its files.
+    /// Returns the total size of the index files in bytes.
     pub(super) fn disk_bytes(&self) -> u64 {
         FILES.iter().filter_map(|name| fs::metadata(self.dir.join(name)).ok()).map(|file| file.len()).sum()
     }
@@ -88,7 +101,7 @@ impl Index {
     fn connect(&self, flags: OpenFlags) -> Result<Connection, Error> {
         let db = Connection::open_with_flags(self.dir.join(FILES[0]), flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         db.pragma_update(None, "cache_size", -limits::CACHE_KIB)?;
-        // Nothing that users wrote leaves the data directory.
+        // Temporary files would put user content outside the data directory.
         db.pragma_update(None, "temp_store", "memory")?;
         Ok(db)
     }
@@ -98,26 +111,29 @@ impl Index {
         let db = self.connect(OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)?;
         db.pragma_update(None, "journal_mode", "wal")?;
         db.pragma_update(None, "journal_size_limit", limits::WAL_BYTES)?;
-        // The core forgets what the index has accepted, so a commit has to outlast a power cut.
+        // The shards delete a hook task once the index accepts it, so a commit must survive a power loss.
         db.pragma_update(None, "synchronous", "full")?;
         db.pragma_update(None, "fullfsync", true)?;
-        // Pages that become free keep no words of deleted messages.
+        // Overwrite freed pages, so that the words of deleted messages do not remain on disk.
         db.pragma_update(None, "secure_delete", true)?;
         Ok(db)
     }
 
-    /// Goes on with what is there if that has missed nothing, and else begins anew.
+    /// Opens the existing index if it is valid and has not missed a run of the server. Otherwise, creates an empty
+    /// index and starts a rebuild.
     pub(super) fn open(&self) -> Result<(), Error> {
         let expected = &self.empty_state;
         let reason = match self.connect_writer().and_then(|db| Ok((load_state(&db)?, db))) {
-            Ok((None, _)) => "there is none yet",
-            Ok((Some(stored), _)) if stored.format != expected.format => "it is of another version",
-            Ok((Some(stored), _)) if stored.store != expected.store => "it is of another data directory",
+            Ok((None, _)) => "no index exists yet",
+            Ok((Some(stored), _)) if stored.format != expected.format => "the index has a different format version",
+            Ok((Some(stored), _)) if stored.store != expected.store => {
+                "the index belongs to a different data directory"
+            }
             Ok((Some(stored), db)) if matches!(expected.incarnation.checked_sub(stored.incarnation), Some(0 | 1)) => {
                 return self.activate(db, IndexState { incarnation: expected.incarnation, ..stored });
             }
-            Ok(_) => "the server has run without it",
-            Err(Error::Corrupt(_)) => "it is damaged",
+            Ok(_) => "the server has run with search disabled",
+            Err(Error::Corrupt(_)) => "the index is corrupt",
             Err(error) => return Err(error),
         };
         self.clear(reason)
@@ -131,7 +147,7 @@ impl Index {
         Ok(())
     }
 
-    /// Leaves an empty index whose rebuild has begun.
+    /// Replaces the index with an empty one that is marked as rebuilding. `reason` is only logged.
     pub(super) fn clear(&self, reason: &str) -> Result<(), Error> {
         let readers = self.readers.write().unwrap_or_else(PoisonError::into_inner);
         lock(&readers).clear();
@@ -146,11 +162,11 @@ impl Index {
         let db = self.connect_writer()?;
         db.execute_batch(&format!("BEGIN; {SCHEMA} COMMIT;"))?;
         self.activate(db, self.empty_state.clone())?;
-        tracing::info!("the search index is built from the stored messages, because {reason}");
+        tracing::info!(reason, "building the search index from the stored messages");
         Ok(())
     }
 
-    /// Lends a connection that only reads.
+    /// Calls `read` with a read-only connection from the pool.
     pub(super) fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T, Error>) -> Result<T, Error> {
         let readers = self.readers.read().unwrap_or_else(PoisonError::into_inner);
         self.state().ok_or(Error::Closed)?;
@@ -161,6 +177,7 @@ impl Index {
         Ok(result)
     }
 
+    /// Runs `change` in a write transaction, and saves the state in the same transaction if it changed.
     fn commit<T>(&self, change: impl FnOnce(&Transaction, &mut IndexState) -> rusqlite::Result<T>) -> Result<T, Error> {
         let mut writer = lock(&self.writer);
         let (db, before) = writer.as_mut().zip(self.state()).ok_or(Error::Closed)?;
@@ -181,7 +198,8 @@ impl Index {
         })
     }
 
-    /// Adds messages, durably. One that is there already stays as it is, unless more of its lanes have ended.
+    /// Adds messages and syncs them to disk. A message that is already indexed is only updated if more of its lanes
+    /// have ended.
     pub(super) fn add(&self, mut documents: Vec<Document>) -> Result<(), Error> {
         documents.sort_unstable_by_key(|document| order::base_rowid(&document.record));
         self.commit(|db, state| {
@@ -199,14 +217,15 @@ impl Index {
                 state.messages += u64::from(existing.is_none());
                 changed.push((id, document));
             }
-            // FTS5 begins a new segment whenever a rowid is not above the one before.
+            // Insert in ascending order, because FTS5 starts a new segment whenever a rowid is not greater than the
+            // previous one.
             changed.sort_by_key(|(id, _)| *id);
             let mut insert_terms = db.prepare_cached("INSERT OR REPLACE INTO terms (rowid, text) VALUES (?, ?)")?;
             changed.iter().try_for_each(|(id, document)| insert_terms.execute(params![id, document.terms()]).map(drop))
         })
     }
 
-    /// Takes out messages whose lifetime is over. True: there may be more.
+    /// Removes one batch of expired messages. Returns `true` if more may remain.
     pub(super) fn remove_expired(&self, now_ms: u64) -> Result<bool, Error> {
         self.commit(|db, state| {
             let mut select_expired = db.prepare_cached("SELECT id FROM messages WHERE expires_ms < ? LIMIT ?")?;
@@ -215,10 +234,10 @@ impl Index {
         })
     }
 
-    /// Takes out deleted messages of a channel. True: there may be more.
+    /// Removes one batch of a channel's deleted messages. Returns `true` if more may remain.
     pub(super) fn prune(&self, deleted: &Deletions) -> Result<bool, Error> {
         self.commit(|db, state| {
-            // Only who deletes pays for it.
+            // Create this SQL index lazily, so that deployments that never delete messages do not pay for it.
             db.execute("CREATE INDEX IF NOT EXISTS places ON messages (channel, seq)", [])?;
             let mut select_range =
                 db.prepare_cached("SELECT id FROM messages WHERE channel = ? AND seq >= ? AND seq < ? LIMIT ?")?;
@@ -236,7 +255,8 @@ impl Index {
         })
     }
 
-    /// The words of messages that were taken out stay in their segments until these are merged, and in the write-ahead log.
+    /// Merges the FTS5 segments and truncates the write-ahead log. Until then, both still contain the words of removed
+    /// messages.
     pub(super) fn compact(&self) -> Result<(), Error> {
         self.commit(|db, _| db.execute("INSERT INTO terms (terms) VALUES ('optimize')", []))?;
         let _no_readers = self.readers.write().unwrap_or_else(PoisonError::into_inner);
@@ -248,7 +268,7 @@ impl Index {
     }
 }
 
-/// True: they are as many as go at once.
+/// Deletes messages by rowid. Returns `true` if `ids` was a full batch.
 fn remove_rows(db: &Connection, state: &mut IndexState, mut ids: Vec<i64>) -> rusqlite::Result<bool> {
     ids.sort_unstable();
     for id in &ids {
@@ -259,6 +279,7 @@ fn remove_rows(db: &Connection, state: &mut IndexState, mut ids: Vec<i64>) -> ru
     Ok(ids.len() == limits::DELETE_BATCH_ROWS)
 }
 
+/// Returns the next unused rowid in the millisecond that starts at `base_rowid`.
 fn next_free_rowid(db: &Connection, base_rowid: i64) -> rusqlite::Result<i64> {
     let mut select_last =
         db.prepare_cached("SELECT id FROM messages WHERE id >= ? AND id < ? ORDER BY id DESC LIMIT 1")?;
@@ -284,7 +305,8 @@ fn insert_row(db: &Connection, id: i64, document: &Document) -> rusqlite::Result
         record.message_id
     ];
     db.prepare_cached("INSERT OR REPLACE INTO messages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")?.execute(row)?;
-    let extend_period_sql = "INSERT INTO periods VALUES (?1, ?2, ?2) ON CONFLICT DO UPDATE SET lowest = min(lowest, ?2), highest = max(highest, ?2)";
+    let extend_period_sql = "INSERT INTO periods VALUES (?1, ?2, ?2) ON CONFLICT DO UPDATE SET lowest = min(lowest, \
+        ?2), highest = max(highest, ?2)";
     db.prepare_cached(extend_period_sql)?.execute([second / limits::PERIOD_SECONDS, id]).map(drop)
 }
 

@@ -1,7 +1,8 @@
-//! What search does by itself: it opens the index, replaces a damaged one, takes expired messages out, and rebuilds.
+//! Background maintenance of the search index: opens it, replaces it if it is corrupt, removes expired messages and
+//! runs rebuilds.
 //!
-//! A rebuild begins with an empty index and has the core owe it every channel once more. What is owed outlasts a crash, and so does
-//! the note in the index of how far the channels were gone through.
+//! A rebuild starts with an empty index and has the shards replay every channel to it as hook tasks. Both the hook
+//! tasks and the rebuild progress are durable, so a rebuild resumes after a crash.
 
 use super::cluster::ClusterIndexes;
 use super::index::{Index, RebuildProgress};
@@ -17,11 +18,14 @@ use wukong_api::store::retention::Deletions;
 use wukong_client::search::Status;
 use wukong_util::sync::lock;
 
-/// What an index has not got yet; see [`Status`].
+/// The messages that have not been delivered to an index yet. [`Status`] reports these values to operators.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Backlog {
+    /// The number of pending messages that the shards track in memory.
     pub(super) waiting: u64,
+    /// `true` if there may be pending messages that `waiting` does not include.
     pub(super) more: bool,
+    /// The error that blocks delivery, or empty if there is none.
     pub(super) error: String,
 }
 
@@ -34,7 +38,8 @@ impl Backlog {
         }
     }
 
-    /// Whether the index has caught up, by this look and those before it.
+    /// Returns `true` if the backlog is empty, or has been small for `CAUGHT_UP_POLLS` polls in a row. Updates
+    /// `idle_polls`, the number of consecutive polls with a small backlog.
     pub(super) fn has_caught_up(&self, idle_polls: &mut u32) -> bool {
         let is_small =
             !self.more && self.waiting < u64::from(limits::BATCH_SIZE) && (self.waiting == 0 || self.error.is_empty());
@@ -44,19 +49,21 @@ impl Backlog {
 }
 
 impl Search {
-    /// Whether older messages may not be found yet.
+    /// Returns `true` if results may be incomplete, because the index is not open, is being rebuilt or is catching up
+    /// with other nodes.
     #[must_use]
     pub fn is_rebuilding(&self) -> bool {
         self.index.state().is_none_or(|state| state.rebuild.is_some())
             || self.cluster_indexes.as_ref().is_some_and(ClusterIndexes::is_lagging)
     }
 
-    /// What the slots that are led here owe an index.
+    /// Returns the backlog for the index `to` in the slots that this node leads.
     ///
     /// # Errors
-    /// A shard does not answer.
+    /// Returns an error if a shard rejects the request or does not respond.
     pub async fn local_backlog(&self, to: Receiver) -> Result<Backlog, Error> {
-        // In a cluster a rebuild is for all indexes.
+        // In a cluster, a rebuild on this node replays channels to all indexes, so it can add to the backlog of any of
+        // them.
         let is_listing_channels =
             self.index.state().and_then(|state| state.rebuild).is_some_and(|progress| progress.slot < self.core.slots);
         let mut backlog = Backlog { more: is_listing_channels && self.cluster_indexes.is_some(), ..Backlog::default() };
@@ -65,7 +72,8 @@ impl Search {
             let ApiResponse::Hooks(report) = response else { return Err(Error::UnexpectedResponse) };
             let HookReport::State { feeds, .. } = *report else { return Err(Error::UnexpectedResponse) };
             for feed in feeds.iter().filter(|state| state.feed.to == to) {
-                // The error of a shard that has handed its debts on stays until it is owed something again.
+                // Ignore the error of a shard without pending tasks. After its slots move away, it keeps the stale
+                // error until it has new tasks.
                 let error = if feed.pending > 0 || feed.more { feed.error.to_string() } else { String::new() };
                 backlog.add(Backlog { waiting: feed.pending, more: feed.more, error });
             }
@@ -82,8 +90,10 @@ impl Search {
         Ok(backlog)
     }
 
+    /// Returns the size, backlog and rebuild progress of the local index.
+    ///
     /// # Errors
-    /// A shard does not answer.
+    /// Returns an error if a local shard rejects the request or does not respond.
     pub async fn status(&self) -> Result<Status, Error> {
         let Backlog { waiting, more: more_waiting, error } = self.backlog().await?;
         let (slots, rebuilding) = (self.core.slots, self.is_rebuilding());
@@ -93,22 +103,25 @@ impl Search {
         Ok(Status { slots_done, messages: state.messages, bytes: self.index.disk_bytes(), ..status })
     }
 
-    /// Empties the index. It is filled again from then on, whatever becomes of the caller or of the process.
+    /// Clears the index and starts a rebuild. The rebuild runs in the background and resumes after a restart.
     ///
     /// # Errors
-    /// The index cannot be written.
+    /// Returns an error if disk space is low or the index cannot be written.
     pub async fn rebuild(&self) -> Result<(), Error> {
         self.check_space()?;
         let (guard, wakeup) = (self.maintenance_lock.clone().lock_owned().await, self.maintenance_wakeup.clone());
         self.run_on(&self.writer, move |index| {
             let _guard = guard;
             wakeup.notify_one();
-            index.clear("an operator asked for it")
+            index.clear("an operator requested a rebuild")
         })
         .await
     }
 
-    /// Takes deleted messages out of the index.
+    /// Removes deleted messages from the index. Their words remain in the index files until [`Self::compact`] runs.
+    ///
+    /// # Errors
+    /// Returns an error if the index cannot be written.
     pub async fn prune(&self, deletions: Vec<Deletions>) -> Result<(), Error> {
         for channel_deletions in deletions.into_iter().map(Arc::new) {
             let prune_batch = |channel_deletions: Arc<Deletions>| {
@@ -119,13 +132,16 @@ impl Search {
         Ok(())
     }
 
-    /// Takes their words out of its files.
+    /// Rewrites the index files, so that they no longer contain the words of removed messages.
+    ///
+    /// # Errors
+    /// Returns an error if disk space is low or the index cannot be written.
     pub async fn compact(&self) -> Result<(), Error> {
         self.check_space()?;
         self.run_on(&self.writer, Index::compact).await
     }
 
-    /// Runs as long as the node does.
+    /// Runs the maintenance loop until shutdown.
     pub(super) async fn run_maintenance(self: Arc<Self>) {
         let mut idle_polls = 0;
         loop {
@@ -135,7 +151,7 @@ impl Search {
             };
             let previous_error = std::mem::replace(&mut *lock(&self.maintenance_error), error_text.clone());
             if !error_text.is_empty() && error_text != previous_error && self.is_serving() {
-                tracing::warn!("{error_text}");
+                tracing::warn!(error = %error_text, "search index maintenance failed; retrying");
             }
             if !delay.is_zero() {
                 let _ = tokio::time::timeout(delay, self.maintenance_wakeup.notified()).await;
@@ -143,7 +159,7 @@ impl Search {
         }
     }
 
-    /// Does what is due, and says how long nothing else is.
+    /// Performs one maintenance step and returns the delay until the next one.
     async fn maintenance_step(&self, idle_polls: &mut u32) -> Result<Duration, Error> {
         if !self.is_serving() {
             return Ok(limits::POLL_INTERVAL);
@@ -151,7 +167,7 @@ impl Search {
         let _guard = self.maintenance_lock.lock().await;
         self.check_space()?;
         if self.corrupt.load(Ordering::Relaxed) {
-            self.run_on(&self.writer, |index| index.clear("it is damaged")).await?;
+            self.run_on(&self.writer, |index| index.clear("the index is corrupt")).await?;
             self.corrupt.store(false, Ordering::Relaxed);
         }
         match self.index.state().map(|state| state.rebuild) {
@@ -167,7 +183,7 @@ impl Search {
                 }
                 self.run_on(&self.writer, |index| index.set_rebuild_progress(None)).await?;
                 let messages = self.index.state().map_or(0, |state| state.messages);
-                tracing::info!("the search index is complete: {messages} messages");
+                tracing::info!(messages, "search index rebuild completed");
             }
             Some(None) => {
                 let more = self.run_on(&self.writer, |index| index.remove_expired(super::now_ms())).await?;
@@ -177,7 +193,7 @@ impl Search {
         Ok(Duration::ZERO)
     }
 
-    /// Has the core owe the messages of the next channels, if there are any.
+    /// Requests a replay of the next page of channels, if any remain, and returns the new progress.
     async fn replay_page(&self, mut progress: RebuildProgress) -> Result<RebuildProgress, Error> {
         while progress.slot < self.core.slots {
             let after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
@@ -187,7 +203,8 @@ impl Search {
             };
             if let Some(last) = channels.last() {
                 progress.after = Some((last.id.to_string(), last.kind));
-                // To all: a node that was down while the others ran without search cannot know that its index lacks something.
+                // Replay to all indexes. A node that was down while the others ran without search cannot detect that
+                // its index is incomplete.
                 for (to, _) in self.receivers() {
                     let replay = |channel| ApiRequest::Hooks(HookRequest::Replay { to, channel });
                     self.call_core_batch(channels.iter().cloned().map(replay).collect()).await?;

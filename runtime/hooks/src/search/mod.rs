@@ -1,5 +1,7 @@
-//! Search in messages (docs/guide/search.md): a full-text index that is a receiver like any other, so the core sees to it that nothing is
-//! missed. While search is off, nothing of this exists.
+//! Built-in full-text search of messages (docs/guide/search.md).
+//!
+//! The index is an ordinary hook receiver, so the shards guarantee that it receives every message. If search is
+//! disabled, this module creates no threads or files.
 
 mod cluster;
 mod error;
@@ -40,30 +42,33 @@ use wukong_net::cluster::Cluster;
 use wukong_net::shards::{ShardApi, Shards};
 use wukong_storage::Storage;
 
-/// See the module.
+/// The search service of a node. It feeds and maintains the local index, and executes queries.
 pub struct Search {
     core: Arc<Shards>,
     storage: Weak<Storage>,
-    /// `None`: this node is alone.
+    /// The indexes of all nodes, or `None` on a standalone node.
     cluster_indexes: Option<ClusterIndexes>,
     index: Arc<Index>,
     writer: WorkerPool,
     readers: WorkerPool,
     query_permits: Semaphore,
-    /// Held for a step of upkeep, and while the index is emptied: no progress of an earlier rebuild may be noted in a new index.
+    /// Held during a maintenance step and while the index is cleared, so that the progress of a previous rebuild is
+    /// never written to a new index.
     maintenance_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Upkeep has something to do.
+    /// Wakes the maintenance task before its delay has expired.
     maintenance_wakeup: Arc<Notify>,
+    /// Set when a job detects corruption. The maintenance task then clears the index and resets the flag.
     corrupt: AtomicBool,
-    /// Why the last step of upkeep failed.
+    /// The error of the last maintenance step, or empty if it succeeded.
     maintenance_error: Mutex<String>,
 }
 
 impl Search {
-    /// Makes the index a receiver. To be called before the shards are made.
+    /// Starts the worker threads and background tasks, and registers the index with the hub. Call this before the
+    /// shards are created.
     ///
     /// # Errors
-    /// There is no thread.
+    /// Returns an error if a worker thread cannot be spawned.
     pub fn start(
         index: Index,
         hub: &Hub,
@@ -91,7 +96,7 @@ impl Search {
         Ok(search)
     }
 
-    /// The indexes of all nodes, with their names.
+    /// Returns the receiver id and display name of each node's index.
     fn receivers(&self) -> Vec<(Receiver, String)> {
         self.cluster_indexes
             .as_ref()
@@ -102,7 +107,7 @@ impl Search {
         self.core.not_ready_reason().is_none()
     }
 
-    /// The reserve of the disk is for messages that were promised.
+    /// Fails if disk space is low. The disk reserve is kept for messages that the server has already accepted.
     fn check_space(&self) -> Result<(), Error> {
         if self.storage.upgrade().is_some_and(|storage| storage.space_status().0) {
             Err(Error::LowSpace)
@@ -111,7 +116,8 @@ impl Search {
         }
     }
 
-    /// Uses the index on one of these threads. Damage that shows there is left to upkeep.
+    /// Runs `job` with the index on a thread of `workers`. If the job detects corruption, wakes the maintenance task to
+    /// rebuild the index.
     async fn run_on<T: Send + 'static>(
         &self,
         workers: &WorkerPool,
@@ -122,13 +128,13 @@ impl Search {
         if let Err(error @ Error::Corrupt(_)) = &result
             && !self.corrupt.swap(true, Ordering::Relaxed)
         {
-            tracing::warn!("{error}");
+            tracing::warn!(%error, "search index corruption detected");
             self.maintenance_wakeup.notify_one();
         }
         result
     }
 
-    /// The call is under way before anybody waits for it.
+    /// Sends a request to the shards immediately, before the returned future is polled.
     fn call_core(&self, request: ApiRequest) -> impl Future<Output = Result<ApiResponse, Error>> + use<> {
         let pending = self.core.call(request);
         async {
@@ -141,6 +147,7 @@ impl Search {
         }
     }
 
+    /// Sends requests to the shards with bounded concurrency, and returns the responses in request order.
     async fn call_core_batch(&self, requests: Vec<ApiRequest>) -> Result<Vec<ApiResponse>, Error> {
         let mut responses = Vec::new();
         for chunk in requests.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {

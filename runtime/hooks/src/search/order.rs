@@ -1,7 +1,8 @@
-//! What "newest first" means. Message ids cannot say it: a shard that was idle gives them from a block that it reserved long ago.
+//! Defines the "newest first" order of search results. Message ids cannot provide it, because an idle shard assigns ids
+//! from a block that it reserved long ago.
 //!
-//! A rowid is the millisecond in which a message came, then a count. The count depends on when the index was told, so queries take
-//! whole milliseconds from the index and sort within them.
+//! A rowid consists of the message's arrival time in milliseconds and a counter. The counter depends on the order in
+//! which the index received the messages. Queries therefore fetch all matches of a millisecond and sort them in memory.
 
 use super::limits::ROWS_PER_MS;
 use super::query::Match;
@@ -9,20 +10,22 @@ use std::cmp::Reverse;
 use wukong_api::limits::CLOCK_ROUNDING_MS;
 use wukong_api::store::Record;
 
-/// The lowest rowid of the millisecond in which it came.
+/// Returns the lowest rowid of the millisecond in which the message arrived.
 pub fn base_rowid(record: &Record) -> i64 {
     let (arrival_ms, steady_ms) = (record.order_key().0, record.steady_ms());
-    // An id that is ahead by rounding alone must not lift its message above the next of its channel.
+    // Ignore a time in the message id that is ahead only by clock rounding. It could order the message after the next
+    // one in its channel.
     let ms = if arrival_ms - steady_ms > CLOCK_ROUNDING_MS { arrival_ms } else { steady_ms };
     ms.min((i64::MAX / ROWS_PER_MS - 1) as u64) as i64 * ROWS_PER_MS
 }
 
-/// The [`moment`] of the message with this rowid.
+/// Returns the [`base_rowid`] of the message that has this rowid.
 pub const fn base_rowid_of(rowid: i64) -> i64 {
     rowid - rowid % ROWS_PER_MS
 }
 
-/// By millisecond, then by id as far as that keeps the order of each channel.
+/// Sorts matches by millisecond, then by message id, in descending order. Within a millisecond, messages of the same
+/// channel are ordered by seq, even if their ids are not.
 pub fn sort_newest_first(mut matches: Vec<Match>) -> Vec<Match> {
     matches.sort_unstable_by(|a, b| (&a.channel, a.seq).cmp(&(&b.channel, b.seq)));
     let mut ranked: Vec<(i64, Match)> = Vec::with_capacity(matches.len());

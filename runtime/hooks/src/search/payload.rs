@@ -1,5 +1,8 @@
-//! The strings of a payload, for the index and for highlights alike. No tree of values is built: that would fail on JSON which other
-//! parsers take, such as 1e999, half a surrogate pair or deep nesting, and its strings would reach a web page unescaped.
+//! Scans the strings of a JSON payload, for both indexing and highlighting.
+//!
+//! The scanner does not build a `serde_json::Value`. That would fail on JSON that other parsers accept, such as
+//! `1e999`, an unpaired surrogate or deep nesting. The strings of such a payload would then reach a web page without
+//! HTML escaping.
 
 use bytes::Bytes;
 use std::ops::Range;
@@ -9,17 +12,20 @@ pub fn is_object(payload: &str) -> bool {
     payload.trim_start().starts_with('{') && is_json(payload.as_bytes())
 }
 
-/// A string in JSON.
+/// A string literal in a JSON document.
 pub struct StringLiteral {
+    /// The text with JSON escapes decoded.
     pub text: String,
-    /// With its quotes.
+    /// The byte range in the document, including the quotes.
     pub range: Range<usize>,
-    /// It names a member.
+    /// `true` if the string is an object key.
     pub is_key: bool,
 }
 
-/// Visits every string of valid JSON with its place. `member` gives the place of a member from that of its object; names have the
-/// place of their object, and elements that of their list.
+/// Calls `visit` with the path and the literal of every string in `json`, which must be valid JSON.
+///
+/// `child_path` computes the path of a field from the path of its object and the field name. A key has the path of its
+/// object, and an array element has the path of its array.
 pub fn visit_strings<P: Copy>(
     json: &str,
     root: P,

@@ -1,4 +1,5 @@
-//! A query, and how the index answers it. Only what the user may read is ever counted.
+//! Translates a search query to FTS5, runs it against the index and highlights the results. Only messages that the user
+//! may read are returned or counted.
 
 use super::terms::{self, Field};
 use super::words::{Phrase, highlight};
@@ -12,39 +13,45 @@ use std::time::Instant;
 use wukong_api::ids::{ChannelKey, kind};
 use wukong_proto::Text;
 
-/// CROSS JOIN keeps FTS5 the outer loop, which gives the newest first without sorting.
+/// Selects the matches in a rowid range. `CROSS JOIN` keeps FTS5 as the outer loop, which yields the newest rows first
+/// without sorting.
 const MATCHES_SQL: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience, m.message_id
     FROM terms CROSS JOIN messages m ON m.id = terms.rowid
     WHERE terms MATCH ? AND terms.rowid >= ? AND terms.rowid <= ? ORDER BY terms.rowid DESC";
 
-/// What a user looks for. A message must fit all that is not empty.
+/// A search on behalf of one user. A message must match every filter that is not empty.
 #[derive(Clone, Debug)]
 pub struct Query {
+    /// The user who searches. Only messages that this user may read can match.
     pub uid: Text,
-    /// Paths of members of the payload, with what is searched for in each. One of them must match.
+    /// Pairs of a payload field path, such as `about.title`, and the text to search for in that field. At least one
+    /// pair must match.
     pub field_texts: Vec<(String, String)>,
+    /// The accepted values of the payload's `type` field. Empty accepts any type.
     pub payload_types: Vec<i64>,
+    /// The required sender. Empty accepts any sender.
     pub from_uid: String,
-    /// Stored form.
+    /// The stored key of the channel to search. `None` searches all channels that the user may read.
     pub channel: Option<ChannelKey>,
+    /// The required topic. Empty accepts any topic.
     pub topic: String,
-    /// Since 1970.
+    /// The accepted range of message timestamps, in Unix seconds.
     pub time_range_secs: RangeInclusive<i64>,
-    /// Matches before the page.
+    /// The number of matches to skip before the page.
     pub skip: usize,
-    /// Matches on it.
+    /// The maximum number of matches on the page.
     pub limit: usize,
 }
 
-/// Where a message is that matches.
+/// The location of a matching message.
 #[derive(Clone, Debug)]
 pub(super) struct Match {
-    /// Of the message.
     pub message_id: i64,
-    /// See [`order::moment`].
+    /// The sort key for the arrival time. See [`order::base_rowid`].
     pub base_rowid: i64,
     pub channel: ChannelKey,
     pub seq: u64,
+    /// The approximate size of the message and its stream texts.
     pub bytes: usize,
 }
 
@@ -54,7 +61,11 @@ fn join_terms(parts: impl Iterator<Item = String>, operator: &str) -> Option<Str
 }
 
 impl Query {
-    /// The payload with all strings in the members of these paths as HTML, in which what was searched for is marked. `None`: it has none.
+    /// Returns the payload with every string in the fields `paths` converted to HTML: escaped, and with `<mark>` around
+    /// the matches.
+    ///
+    /// A payload that is not a JSON object counts as the field `content`. Returns `None` if the selected fields contain
+    /// no string.
     #[must_use]
     pub fn highlight(&self, payload: &[u8], paths: &BTreeSet<String>) -> Option<String> {
         paths.first()?;
@@ -64,7 +75,7 @@ impl Query {
             phrases_by_field.entry(field(path)).or_default().extend(Phrase::parse_query(text));
         }
         let phrases = |field| phrases_by_field.get(&field).map_or(&[][..], Vec::as_slice);
-        // Back ends read JSON in spite of bytes that are no UTF-8.
+        // Decode lossily, because backends parse JSON even if it contains invalid UTF-8.
         let json = String::from_utf8_lossy(payload);
         if !payload::is_object(&json) {
             let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(terms::CONTENT_FIELD))?;
@@ -86,7 +97,8 @@ impl Query {
         (copied_to > 0).then(|| output + &json[copied_to..])
     }
 
-    /// Expressions of FTS5 that must all hold. `None`: what is searched for has no word, so nothing matches.
+    /// Returns the FTS5 expressions that must all match. Returns `None` if the search text contains no word, so that
+    /// nothing can match.
     fn conditions(&self) -> Option<Vec<String>> {
         let mut conditions = Vec::new();
         if !self.field_texts.is_empty() {
@@ -101,13 +113,17 @@ impl Query {
         Some(conditions)
     }
 
-    /// A term that all messages of a channel have. No message has those of two channels, unless they are the same.
+    /// Returns the scope of a channel: a term that all of its messages have.
+    ///
+    /// Unless the query names a channel, all of the user's two-party channels share one scope. A message never has two
+    /// different scopes of the same query, so it cannot be found twice.
     fn scope_term(&self, channel: &ChannelKey) -> String {
         let is_participant = kind::pair(channel).is_some_and(|(a, b)| a == &*self.uid || b == &*self.uid);
         if is_participant && self.channel.is_none() { terms::participant(&self.uid) } else { terms::channel(channel) }
     }
 
-    /// The newest matches, as many as are counted, in these channels above their floors.
+    /// Returns the newest matches, up to the count limit. `readable` lists the channels to search, each with the seq
+    /// above which the user may read.
     pub(super) fn run(
         &self,
         db: &Connection,
@@ -132,7 +148,8 @@ impl Query {
         };
         let scopes: BTreeSet<String> = readable.iter().map(|(channel, _)| self.scope_term(channel)).collect();
         let scopes = Vec::from_iter(scopes);
-        // For a rare word, or a user who reads much of all there is, it is cheaper to look at everybody's matches.
+        // First try a bounded scan of the matches in all channels. This is cheaper for a rare word, or for a user who
+        // can read a large share of all messages.
         if scopes.len() > limits::SCOPES_PER_STATEMENT_MAX
             && !conditions.is_empty()
             && scan.collect(db, &conditions.join(" AND "), scopes.len() * limits::MATCHES_PER_SCOPE)?
@@ -148,21 +165,25 @@ impl Query {
     }
 }
 
+/// The state of a query that runs as one or more SQL statements.
 struct Scan<'a> {
     query: &'a Query,
+    /// The readable channels with their floor seq, by channel hash.
     readable: HashMap<i64, &'a (ChannelKey, u64)>,
     user_hash: [u8; 8],
     now_ms: u64,
     deadline: Instant,
+    /// The number of matches to return.
     limit: usize,
-    /// The lowest and the highest rowid that are still of interest.
+    /// The lowest and highest rowid that still need to be scanned.
     rowid_range: (i64, i64),
-    /// Of the oldest millisecond too it has all, so they may be more than are wanted.
+    /// The matches so far. All matches of the oldest millisecond are kept, so there can be more than `limit`.
     matches: Vec<Match>,
 }
 
 impl Scan<'_> {
-    /// Adds the newest matches of an expression. False: it gave up after `most` rows, and what is older is left to the next ones.
+    /// Adds the newest matches of an FTS5 expression. Returns `false` if it stopped after `row_limit` rows; subsequent
+    /// calls then scan only the older rows.
     fn collect(&mut self, db: &Connection, expression: &str, row_limit: usize) -> Result<bool, Error> {
         if Instant::now() >= self.deadline {
             return Err(Error::Timeout);

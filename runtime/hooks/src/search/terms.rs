@@ -1,5 +1,7 @@
-//! The terms under which the index knows a message. Channel, sender, topic and type are terms like its words, so that FTS5 skips what
-//! does not fit without a look at any row. Whoever changes them raises `FORMAT` in `index.rs`.
+//! Builds the FTS5 terms under which a message is indexed.
+//!
+//! The channel, sender, topic and payload type are indexed as terms, like words, so that FTS5 can filter by them
+//! without reading any row. If you change the terms, increment `FORMAT` in `index.rs`.
 
 use super::payload;
 use super::words::{Phrase, tokenize};
@@ -9,17 +11,19 @@ use wukong_api::ids::{ChannelKey, kind};
 use wukong_api::store::Record;
 use wukong_proto::Text;
 
-/// The member that holds the text of a message. Payloads of plain text and the texts of streams count as this.
+/// The payload field that holds the text of a message. Plain-text payloads and stream texts are indexed under this
+/// field too.
 pub const CONTENT_FIELD: &str = "content";
-/// Stands between characters that are not side by side in the text.
+/// A separator term between unigrams that are not adjacent in the text. It prevents a phrase from matching across the
+/// gap.
 const GAP_TERM: &str = " x";
 
-/// A message on its way into the index.
+/// A message to be indexed.
 #[derive(Serialize, Deserialize)]
 pub struct Document {
     pub channel: ChannelKey,
     pub record: Record,
-    /// The texts of its lanes that have ended.
+    /// The texts of the message's ended lanes.
     pub stream_texts: Vec<Text>,
 }
 
@@ -28,12 +32,12 @@ fn hash(kind: u8, name: &str) -> i64 {
     i64::from_be_bytes(std::array::from_fn(|n| digest[n]))
 }
 
-/// What rows hold in place of a channel's name.
+/// Returns the hash that the index stores instead of a channel key.
 pub fn channel_hash(key: &ChannelKey) -> i64 {
     hash(key.kind, &key.id)
 }
 
-/// What rows hold in place of a uid.
+/// Returns the hash that the index stores instead of a uid.
 pub fn user_hash(uid: &str) -> [u8; 8] {
     hash(0, uid).to_be_bytes()
 }
@@ -42,7 +46,7 @@ pub fn channel(key: &ChannelKey) -> String {
     format!("g{:x}", channel_hash(key))
 }
 
-/// Of all channels of two that this user is one of: one term for any number of chats.
+/// Returns the term for all two-party channels in which `uid` participates. One term covers any number of channels.
 pub fn participant(uid: &str) -> String {
     format!("u{:x}", hash(0, uid))
 }
@@ -59,11 +63,13 @@ pub fn payload_type(number: i64) -> String {
     format!("y{number:x}")
 }
 
-/// A member of the payload, by the checksum of its path. The terms of its words begin with that.
+/// A payload field, identified by the CRC-32 of its path. The checksum is the prefix of the term of each word in the
+/// field.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Field(u32);
 
 impl Field {
+    /// The root of the payload.
     pub const PAYLOAD: Self = Self(0);
 
     pub fn child(self, path: &str) -> Self {
@@ -78,7 +84,7 @@ impl Field {
     }
 }
 
-/// A phrase in this member of the payload, as FTS5 reads it.
+/// Returns the FTS5 expression that matches `phrase` in the payload field `path`.
 pub fn phrase(path: &str, phrase: &Phrase) -> String {
     let tag = Field::PAYLOAD.child(path).tag();
     let terms: String = phrase.words.iter().flat_map(|word| [tag.as_str(), word]).collect();
@@ -129,14 +135,15 @@ impl Document {
         self.record.size() + self.stream_texts.iter().map(|text| text.len()).sum::<usize>()
     }
 
-    /// [`user_hash`] of each who may see it; `None`: everybody in the channel.
+    /// Returns the concatenated [`user_hash`] of each user who may see the message, or `None` if it is visible to the
+    /// whole channel.
     pub fn audience(&self) -> Option<Vec<u8>> {
         let audience = self.record.audience();
         (!audience.is_empty())
             .then(|| audience.iter().chain([&self.record.from_uid]).flat_map(|uid| user_hash(uid)).collect())
     }
 
-    /// All its terms, with blanks between them.
+    /// Returns all terms of the message, separated by spaces.
     pub fn terms(&self) -> String {
         let (mut terms, record) = (TermsBuilder::default(), &self.record);
         terms.add(&channel(&self.channel));

@@ -1,27 +1,31 @@
-//! What counts as a word, for messages, queries and highlights alike.
+//! The tokenizer that is shared by indexing, queries and highlighting.
 //!
-//! "Meet在北京" has the words `meet`, `在`, `北` and `京`. Where a script has no blanks each character is a word, and those that stand
-//! together in a query must stand together in the message. So any part of a sentence is found, without a dictionary.
+//! In scripts that do not separate words with spaces, each character is a word (a unigram). Unigrams that are adjacent
+//! in a query must also be adjacent in the message. Any part of a sentence can therefore be found without a dictionary.
+//!
+//! For example, "Meet在北京" has the words `meet`, `在`, `北` and `京`.
 
 use super::limits;
 use std::ops::Range;
 
-/// A word of a text.
+/// One token of a text.
 pub struct Word {
-    /// In lower case. Of ASCII it has only letters and digits, so it is one token for FTS5 and never its syntax.
+    /// The word in lowercase. It contains no ASCII punctuation or whitespace, so FTS5 reads it as one token and never
+    /// as query syntax.
     pub folded: String,
+    /// The byte range in the original text.
     pub range: Range<usize>,
-    /// It is one character of a script without blanks.
+    /// `true` if the word is a single character of a script without spaces.
     pub is_unigram: bool,
-    /// So is the word before it, and nothing stands between them.
+    /// `true` if this word and the previous one are both unigrams, with nothing between them.
     pub is_adjacent: bool,
 }
 
 fn is_unigram_char(c: char) -> bool {
     match u32::from(c) {
-        // Thai, Lao, Burmese and Khmer with their marks; symbols and emoji.
+        // Thai, Lao, Burmese and Khmer, including their combining marks; symbols and emoji.
         0x0E00..=0x0EFF | 0x1000..=0x109F | 0x1780..=0x17FF | 0x2600..=0x27BF | 0x1F300..=0x1FAFF => true,
-        // Han, kana and Hangul, without the punctuation among them.
+        // Han, kana and Hangul, excluding the punctuation in these blocks.
         0x1100..=0x11FF | 0x2E80..=0x9FFF | 0xAC00..=0xD7FF | 0xF900..=0xFAFF | 0xFF66..=0xFFDC | 0x20000..=0x3FFFF => {
             c.is_alphanumeric()
         }
@@ -31,7 +35,7 @@ fn is_unigram_char(c: char) -> bool {
 
 fn fold(c: char) -> impl Iterator<Item = char> {
     let normalized = match c {
-        // Chinese and Japanese keyboards write ASCII in full width.
+        // Chinese and Japanese input methods produce full-width forms of ASCII characters.
         '！'..='～' => char::from_u32(u32::from(c) - 0xFEE0).unwrap_or(c),
         'ς' => 'σ',
         'İ' | 'ı' => 'i',
@@ -40,7 +44,7 @@ fn fold(c: char) -> impl Iterator<Item = char> {
     normalized.to_lowercase()
 }
 
-/// The words of a text, in order.
+/// Splits a text into words.
 pub fn tokenize(text: &str) -> impl Iterator<Item = Word> {
     let (mut chars, mut unigram_end) = (text.char_indices().peekable(), None);
     std::iter::from_fn(move || {
@@ -56,17 +60,17 @@ pub fn tokenize(text: &str) -> impl Iterator<Item = Word> {
     })
 }
 
-/// One word of a query, or characters that must stand together.
+/// One word of a query, or a run of unigrams that must be adjacent.
 #[derive(Clone, Debug)]
 pub struct Phrase {
-    /// At least one.
+    /// The lowercase words. Never empty.
     pub words: Vec<String>,
-    /// It may be the beginning of a word, because whoever searches may still be typing.
+    /// `true` if the word also matches as a prefix, because the user may still be typing it.
     pub is_prefix: bool,
 }
 
 impl Phrase {
-    /// What somebody typed. A text matches if it has all of them.
+    /// Splits a search text into phrases. A text matches the query if it contains all of them.
     pub fn parse_query(query: &str) -> Vec<Self> {
         let mut phrases: Vec<Self> = Vec::new();
         for word in tokenize(query) {
@@ -79,7 +83,7 @@ impl Phrase {
         phrases
     }
 
-    /// Where it ends in the text, if these words begin with it.
+    /// Returns the byte offset at which the match ends, if `words` starts with this phrase.
     fn match_end(&self, words: &[Word]) -> Option<usize> {
         let words = words.get(..self.words.len())?;
         let word_matches = |(word, expected): (&Word, &String)| {
@@ -91,7 +95,7 @@ impl Phrase {
     }
 }
 
-/// The text as HTML, with `<mark>` around the phrases.
+/// Escapes `text` as HTML and wraps each occurrence of the phrases in `<mark>`.
 pub fn highlight(text: &str, phrases: &[Phrase]) -> String {
     let words: Vec<Word> = tokenize(text).collect();
     let mut marks: Vec<Range<usize>> = Vec::new();

@@ -1,4 +1,4 @@
-//! Threads for what blocks, so that neither hooks nor the HTTP API ever wait for the index.
+//! A thread pool for blocking index operations, so that they never block the hub or the HTTP API.
 
 use super::Error;
 use std::io;
@@ -9,7 +9,10 @@ use wukong_util::sync::lock;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The threads end behind their owner. No stop waits for them: what the index has not committed is still owed to it.
+/// A fixed set of threads with a bounded job queue. The threads exit after the pool is dropped.
+///
+/// Shutdown does not wait for the threads, because messages that the index has not committed remain pending as hook
+/// tasks.
 pub struct WorkerPool(SyncSender<Job>);
 
 impl WorkerPool {
@@ -26,7 +29,8 @@ impl WorkerPool {
         Ok(Self(sender))
     }
 
-    /// A job for which nobody waits any more does not begin.
+    /// Runs `job` on a pool thread. Fails with `Error::Busy` if the queue is full. A queued job is skipped if the
+    /// returned future is dropped before the job starts.
     pub async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let (result_tx, result_rx) = oneshot::channel();
         let job = move || {

@@ -1,45 +1,45 @@
-//! Where a receiver is, as operators write it.
+//! Parses the HTTP and gRPC addresses of backends from the configuration, and masks the secrets in them for display.
 
 use hyper::Uri;
 use std::fmt;
 use wukong_util::access::Host;
 
-/// The one method of the reference's service (webhooks-and-config 1.4).
+/// The path of the only method of upstream's gRPC service (webhooks-and-config 1.4).
 const GRPC_METHOD: &str = "/wkhook.WebhookService/SendWebhook";
 
-/// How a receiver is spoken to.
+/// The protocol used to call a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Http,
     Grpc,
 }
 
-/// A receiver's address. `Display` and `Debug` leave out what may be secret.
+/// The address of a backend. `Display` and `Debug` mask the user, password and query.
 #[derive(Clone)]
 pub struct Address {
     pub(super) protocol: Protocol,
-    /// Without user and password.
+    /// The URL without the user and password.
     pub(super) uri: Uri,
-    /// `user:password`, decoded.
+    /// The percent-decoded `user:password`, or `None` if the URL has no credentials.
     pub(super) credentials: Option<Vec<u8>>,
     host: Host,
     display_text: String,
 }
 
 impl Address {
-    /// A URL, which may have a user, a password and a query.
+    /// Parses an HTTP or HTTPS URL, which may contain a user, a password and a query.
     ///
     /// # Errors
-    /// It is none of HTTP.
+    /// Returns a usage hint if `text` is not such a URL.
     pub fn http(text: &str) -> Result<Self, &'static str> {
-        let error = "give a URL like http://backend:8080/webhook or https://user:password@example.com/webhook";
+        let error = "expected a URL like http://backend:8080/webhook or https://user:password@example.com/webhook";
         Self::parse(text.trim(), Protocol::Http, mask_url(text)).ok_or(error)
     }
 
-    /// `host:port`, with `https://` in front for TLS.
+    /// Parses a gRPC address: `host:port`, or `https://host:port` for TLS.
     ///
     /// # Errors
-    /// It is something else.
+    /// Returns a usage hint if `text` has another form.
     pub fn grpc(text: &str) -> Result<Self, &'static str> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
         let host = if rest.starts_with(':') { "localhost" } else { "" };
@@ -47,7 +47,7 @@ impl Address {
         let is_valid = Host::parse_with_port(&authority).is_some_and(|(_, port)| port.is_some() || scheme == "https");
         Self::parse(&format!("{scheme}://{authority}{GRPC_METHOD}"), Protocol::Grpc, format!("{text} (gRPC)"))
             .filter(|_| is_valid)
-            .ok_or("give a host and a port like backend:6979, or https://backend:6979 for TLS")
+            .ok_or("expected a host and a port like backend:6979, or https://backend:6979 for TLS")
     }
 
     fn parse(text: &str, protocol: Protocol, display_text: String) -> Option<Self> {
@@ -67,12 +67,13 @@ impl Address {
         self.uri.scheme_str() == Some("https")
     }
 
-    /// Whoever listens on the network can read the calls.
+    /// Returns `true` if calls leave this host without TLS, so that an eavesdropper on the network can read them.
     pub(super) fn is_remote_plaintext(&self) -> bool {
         !self.has_tls() && !self.host.is_loopback()
     }
 
-    /// Where a call of this event goes.
+    /// Returns the URL for a call. Over HTTP, `event` is set as the `event` query parameter and replaces any configured
+    /// one.
     pub(super) fn url_for_event(&self, event: Option<&str>) -> String {
         let url = self.uri.to_string();
         let Some(event) = event.filter(|_| self.protocol == Protocol::Http) else { return url };
@@ -94,13 +95,13 @@ impl fmt::Debug for Address {
     }
 }
 
-/// What was given as a URL, valid or not, with `***` for its user, password and query.
+/// Replaces the user, password and query of a URL with `***`. The URL does not have to be valid.
 #[must_use]
 pub fn mask_url(url: &str) -> String {
     let (scheme, rest) =
         url.split_at(url.find("://").filter(|at| !url[..*at].contains(['@', '?'])).map_or(0, |at| at + 3));
     let (user_info, rest) = match rest.rsplit_once('@') {
-        // A `?` in the password, or an `@` in the query: either side may be the secret.
+        // Either the password contains `?` or the query contains `@`. Both sides may be secret, so mask everything.
         Some((before, _)) if before.contains('?') => return format!("{scheme}***"),
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
@@ -109,7 +110,7 @@ pub fn mask_url(url: &str) -> String {
     format!("{scheme}{user_info}{base}{query}")
 }
 
-/// Undoes percent-encoding. A `%` without two digits stands for itself.
+/// Decodes percent-encoding. A `%` that is not followed by two hex digits is kept unchanged.
 pub(super) fn percent_decode(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = Vec::from(parts.next().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! What receivers are told, as JSON (backend-integration 1.3).
+//! Encodes the JSON bodies of webhook notifications (backend-integration 1.3).
 
 use crate::message::Message;
 use base64::Engine;
@@ -16,17 +16,17 @@ use wukong_net::shards::connection_id;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
-/// About what the names and numbers of one item take as JSON.
+/// Estimated size in bytes of the JSON field names and numbers of one item. Used to preallocate the body.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// What the operator chose about bodies.
+/// Settings that affect the content of webhook bodies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BodyOptions {
-    /// This node.
+    /// The id of this node, sent as `source_id` in `msg.offline`.
     pub source_id: u16,
-    /// A longer list of recipients is compressed; 0: none is.
+    /// Recipient lists with more entries than this are compressed with gzip. 0 disables compression.
     pub compress_above: usize,
-    /// `msg.offline` names the devices that its recipients have online.
+    /// If `true`, `msg.offline` lists the online devices of its recipients.
     pub online_devices: bool,
 }
 
@@ -87,10 +87,10 @@ fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io:
 }
 
 impl BodyOptions {
-    /// The body of one call: an array, but for the events that come one at a time.
+    /// Encodes the body of one call as a JSON array. A single offline or stream item is encoded as an object instead.
     ///
     /// # Errors
-    /// None that is known: all is written to memory.
+    /// Not expected to fail, because it only writes to memory.
     pub fn encode_body(&self, items: &[HookItem]) -> io::Result<Vec<u8>> {
         let size = |item: &HookItem| match item {
             HookItem::Stored { record, .. } | HookItem::Offline { record, .. } => {
@@ -175,7 +175,8 @@ fn stream_end(ended: &EndedStream) -> StreamEnd<'_> {
     }
 }
 
-/// The channel as the sender named it. A list of recipients has no other name than the stored one.
+/// Returns the channel id as the sender specified it. A temporary channel is addressed by a list of recipients, so its
+/// stored id is returned.
 fn addressed_channel_id<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
     let id = channel::base_id(&key.id);
     match key.kind {

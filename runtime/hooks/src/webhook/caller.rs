@@ -1,4 +1,4 @@
-//! From a call of the core to a request, and from its end to the core's answer.
+//! Converts a shard's hook call into a request to a backend, and the response into a `HookResult`.
 
 use super::bodies::BodyOptions;
 use super::checks;
@@ -15,11 +15,11 @@ use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
 use wukong_api::ids::FeedKind;
 use wukong_proto::ReasonCode;
 
-/// A back end at one address.
+/// The caller for one backend address.
 pub struct Backend {
     pub endpoint: Endpoint,
     body_options: BodyOptions,
-    /// Differs between processes and between receivers.
+    /// Random bytes that make call ids differ between processes and between receivers.
     salt: [u8; 16],
     call_counter: AtomicU64,
 }
@@ -31,7 +31,7 @@ impl Backend {
         Ok(Self { endpoint, body_options, salt, call_counter: AtomicU64::new(0) })
     }
 
-    /// No question is asked twice, so each has an id of its own.
+    /// Returns a new unique call id. It is used for calls that are never retried, such as checks and test events.
     fn next_call_id(&self) -> String {
         let number = self.call_counter.fetch_add(1, Ordering::Relaxed);
         call_id(Sha256::new_with_prefix(self.salt).chain_update(number.to_be_bytes()))
@@ -42,19 +42,21 @@ impl Backend {
         if failure.unavailable { HookResult::Unavailable(text) } else { HookResult::Failed(text) }
     }
 
+    /// Sends a JSON request and returns the response body.
     pub async fn query(&self, event: Option<&'static str>, request: Value) -> Result<Bytes, CallFailure> {
         let id = self.next_call_id();
         self.endpoint.call(Call { event, id, body: request.to_string().into_bytes(), needs_response_body: true }).await
     }
 
+    /// Delivers feed items. The call id is a hash of the content, so that the backend can detect a retried call.
     async fn notify(&self, kind: FeedKind, items: Vec<HookItem>) -> Result<HookResult, CallFailure> {
         let body = self
             .body_options
             .encode_body(&items)
-            .map_err(|e| CallFailure::new(format!("the body cannot be written: {e}")))?;
+            .map_err(|e| CallFailure::new(format!("failed to encode the request body: {e}")))?;
         let mut hash = Sha256::new_with_prefix(kind.event());
         match kind {
-            // Ids say as much as payloads, for a fraction of the work.
+            // The message ids identify the content and are much cheaper to hash than the payloads.
             FeedKind::Stored => {
                 for item in items {
                     if let HookItem::Stored { record, .. } = item {
@@ -62,7 +64,8 @@ impl Backend {
                     }
                 }
             }
-            // Ids of connections come again after a restart, and a new login must not look like a repetition.
+            // Add the salt, because connection ids are reused after a restart and a new login must not look like a
+            // retry.
             FeedKind::Status => hash = hash.chain_update(self.salt).chain_update(&body),
             FeedKind::Offline | FeedKind::Stream => hash.update(&body),
         }
@@ -82,7 +85,8 @@ impl HookCaller for Backend {
                 HookPayload::Notify { feed, items } => self.notify(feed.kind, items).await,
                 HookPayload::CheckSend(send) => {
                     match self.query(Some(BEFORE_SEND), checks::send_check_request(&send)).await {
-                        // The sender chooses the length, and a failure might let the message pass.
+                        // Treat 413 as a denial. The sender controls the message size, and a failure could let the
+                        // message pass (fail open).
                         Err(CallFailure { status: Some(StatusCode::PAYLOAD_TOO_LARGE), .. }) => {
                             Ok(HookResult::Denied(ReasonCode::NOT_ALLOW_SEND))
                         }
@@ -96,7 +100,7 @@ impl HookCaller for Backend {
                         .query(Some(CHECK_TOKEN), checks::token_check_request(&login))
                         .await
                         .or_else(checks::denial_from_client_error);
-                    // What it said may hold the token.
+                    // Discard the response body, because it may contain the token.
                     response
                         .and_then(checks::token_check_result)
                         .map_err(|f| CallFailure { response_body: Bytes::new(), ..f })

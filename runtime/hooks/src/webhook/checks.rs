@@ -1,4 +1,5 @@
-//! What receivers are asked, and what their answers mean (docs/guide/hooks.md).
+//! Builds the requests and interprets the responses of the `msg.before_send` and `user.check_token` checks
+//! (docs/guide/hooks.md).
 
 use super::endpoint::CallFailure;
 use base64::Engine;
@@ -12,7 +13,8 @@ use wukong_api::limits::PAYLOAD_MAX;
 use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
 
-/// `allow` is needed: back ends answer events that they do not know with success, and that must let nobody in.
+/// A backend's response to a check. `allow` is required, because backends often return success for unknown events, and
+/// that must not grant access.
 #[derive(Deserialize)]
 struct CheckResponse {
     allow: bool,
@@ -22,7 +24,7 @@ struct CheckResponse {
 }
 
 fn parse_check_response(body: Bytes) -> Result<CheckResponse, CallFailure> {
-    let error = r#"the answer is not like {"allow":true} or {"allow":false}"#;
+    let error = r#"expected a response like {"allow":true} or {"allow":false}"#;
     serde_json::from_slice(&body).map_err(|_| CallFailure { response_body: body, ..CallFailure::new(error) })
 }
 
@@ -49,7 +51,8 @@ pub fn send_check_request(send: &SendCheck) -> Value {
     })
 }
 
-/// The body of a 4xx, if it says no: many back ends refuse with 401 or 403. A yes needs a status of success.
+/// Returns the body of a 4xx response if it is a denial, because many backends deny with 401 or 403. Any other failure
+/// is returned unchanged: an approval requires a success status.
 pub fn denial_from_client_error(failure: CallFailure) -> Result<Bytes, CallFailure> {
     let is_denial = failure.status.is_some_and(|status| status.is_client_error())
         && parse_check_response(failure.response_body.clone()).is_ok_and(|response| !response.allow);
@@ -59,18 +62,21 @@ pub fn denial_from_client_error(failure: CallFailure) -> Result<Bytes, CallFailu
 pub fn send_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
     let response = parse_check_response(body)?;
     if !response.allow {
-        // A no stays a no whatever its reason is: as a failure it might let the message pass.
+        // An invalid `reason` must not turn a denial into a failure, which could let the message pass (fail open).
         let reason = response.reason.and_then(|r| u8::try_from(r.as_u64()?).ok());
         return Ok(HookResult::Denied(reason.map_or(ReasonCode::NOT_ALLOW_SEND, ReasonCode)));
     }
     let Some(payload) = response.payload.filter(|payload| payload != "") else { return Ok(HookResult::Allowed(None)) };
     match payload.as_str().and_then(|text| STANDARD.decode(text).ok()) {
         Some(payload) if payload.len() <= PAYLOAD_MAX => Ok(HookResult::Allowed(Some(payload.into()))),
-        // The back end does not want the original, which a failure might let pass.
+        // The backend wants to replace the payload. Deny the message, because a failure could let the original pass.
         _ => {
             static WARN_ONCE: Once = Once::new();
             WARN_ONCE.call_once(|| {
-                tracing::warn!("beforeSend gave a payload that is not base64 of at most {PAYLOAD_MAX} bytes: such messages are refused");
+                tracing::warn!(
+                    max_bytes = PAYLOAD_MAX,
+                    "beforeSend returned a payload that is not valid base64 or is too large; rejecting such messages"
+                );
             });
             Ok(HookResult::Denied(ReasonCode::SYSTEM_ERROR))
         }
@@ -91,6 +97,6 @@ pub fn token_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
     match (response.allow, response.device_level.map_or(Some(0), |level| level.as_u64())) {
         (false, _) => Ok(HookResult::Denied(ReasonCode::AUTH_FAIL)),
         (true, Some(level @ 0..=1)) => Ok(HookResult::LoggedIn { level: level as u8 }),
-        (true, _) => Err(CallFailure::new("the answer's device_level is neither 0 (slave) nor 1 (master)")),
+        (true, _) => Err(CallFailure::new("device_level in the response must be 0 (slave) or 1 (master)")),
     }
 }

@@ -1,4 +1,4 @@
-//! Connections to a receiver, with or without TLS, which are kept for later calls.
+//! Builds the pooled HTTP/1.1 and HTTP/2 clients for calls to backends, with optional TLS.
 
 use super::address::{Address, Protocol};
 use super::limits::{CONNECT_TIMEOUT, GRPC_IDLE_TIMEOUT, GRPC_KEEPALIVE, HTTP_IDLE_TIMEOUT};
@@ -16,23 +16,25 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::codegen::{BoxFuture, Service, StdError};
 
-/// A request of which nothing was written when its connection closed goes to another one. No other is sent again.
+/// An HTTP client with a connection pool. It resends a request only if the connection closed before any of the request
+/// was written.
 pub type Client = legacy::Client<Connector, Full<Bytes>>;
 
-/// Whose certificates are believed.
+/// Builds the TLS configuration. It trusts the certificates in `webhook.caFile` if that is set, and otherwise the
+/// system's root certificates.
 pub fn tls_config(settings: &Settings) -> Result<ClientConfig, String> {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange; what has one takes too long to build")]
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but other providers build too slowly")]
     let provider = rustls::crypto::ring::default_provider();
     let builder = ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
-        .map_err(|e| format!("TLS cannot be set up: {e}."))?;
+        .map_err(|e| format!("failed to set up TLS: {e}."))?;
     let builder = match &settings.ca_file {
         Some(path) => builder.with_root_certificates(load_root_certs(path).map_err(|e| {
-            format!("cannot use webhook.caFile {}: {e}. Name a file with certificates in PEM.", path.display())
+            format!("cannot use webhook.caFile {}: {e}. Specify a file with PEM certificates.", path.display())
         })?),
         None if settings.receivers.iter().any(|(address, _)| address.has_tls()) => {
             builder.with_native_roots().map_err(|e| {
-                format!("cannot call a back end over TLS: {e}. Install ca-certificates, or set webhook.caFile.")
+                format!("cannot call a backend over TLS: {e}. Install ca-certificates, or set webhook.caFile.")
             })?
         }
         None => builder.with_root_certificates(RootCertStore::empty()),
@@ -45,17 +47,19 @@ fn load_root_certs(path: &Path) -> Result<RootCertStore, StdError> {
     for certificate in CertificateDer::pem_file_iter(path)? {
         roots.add(certificate?)?;
     }
-    if roots.is_empty() { Err("it holds no certificate".into()) } else { Ok(roots) }
+    if roots.is_empty() { Err("the file contains no certificate".into()) } else { Ok(roots) }
 }
 
-/// For so many calls at once, each of which has `timeout`.
+/// Builds a client for up to `concurrency` concurrent calls. `timeout` is the timeout of one call, and limits the
+/// connect timeout.
 pub fn build_client(address: &Address, mut tls: ClientConfig, concurrency: usize, timeout: Duration) -> Client {
     let is_grpc = address.protocol == Protocol::Grpc;
     let connect_timeout = CONNECT_TIMEOUT.min(timeout / 2);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    // It is divided among the addresses of a name, so that a dead one leaves time for the next.
+    // hyper divides this timeout among the host's IP addresses, so that an unreachable address leaves time for the
+    // next.
     tcp.set_connect_timeout(Some(connect_timeout));
     tls.alpn_protocols = vec![if is_grpc { "h2" } else { "http/1.1" }.into()];
     legacy::Client::builder(TokioExecutor::new())
@@ -70,7 +74,7 @@ pub fn build_client(address: &Address, mut tls: ClientConfig, concurrency: usize
         .build(Connector { inner: (tcp, tls).into(), connect_timeout })
 }
 
-/// Has one deadline for the name, the connection and the handshake.
+/// A connector with one deadline for the DNS lookup, the TCP connection and the TLS handshake together.
 #[derive(Clone)]
 pub struct Connector {
     inner: HttpsConnector<HttpConnector>,

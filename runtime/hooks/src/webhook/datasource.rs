@@ -1,4 +1,5 @@
-//! System accounts that a back end names, asked for at the start and in the background (webhooks-and-config 2).
+//! Fetches the list of system accounts from the backend's data source, at startup and then periodically
+//! (webhooks-and-config 2).
 
 use super::caller::Backend;
 use super::endpoint::CallFailure;
@@ -14,9 +15,9 @@ use wukong_api::ids::channel::check_uid;
 use wukong_api::limits::SYSTEM_UIDS_MAX;
 use wukong_proto::Text;
 
-/// Ends with the hub.
+/// Polls the data source and publishes the system uids to the hub. Runs until the hub stops.
 pub async fn poll_system_uids(hub: Arc<Hub>, source: Backend, interval: Duration) {
-    // The last pause while it fails, and how many accounts the log knows of.
+    // `backoff` is set while the data source is failing. `logged_count` is the number of accounts that was last logged.
     let (mut backoff, mut logged_count) = (None::<Duration>, None);
     loop {
         match fetch_system_uids(&source).await {
@@ -24,7 +25,7 @@ pub async fn poll_system_uids(hub: Arc<Hub>, source: Backend, interval: Duration
                 let count = system_uids.len();
                 hub.configure(ConfigSource::DataSource, HookConfig { system_uids, ..HookConfig::default() });
                 if logged_count != Some(count) {
-                    tracing::info!("system accounts that datasource names: {count}");
+                    tracing::info!(count, "loaded system accounts from datasource");
                 }
                 (backoff, logged_count) = (None, Some(count));
             }
@@ -32,7 +33,8 @@ pub async fn poll_system_uids(hub: Arc<Hub>, source: Backend, interval: Duration
                 if backoff.is_none() {
                     let reason = source.endpoint.describe_failure(&failure);
                     tracing::warn!(
-                        "datasource fails ({reason}); the accounts that it named stay, and it is asked again"
+                        error = %reason,
+                        "datasource request failed; keeping the previous system accounts and retrying"
                     );
                 }
                 (backoff, logged_count) =
@@ -46,16 +48,19 @@ pub async fn poll_system_uids(hub: Arc<Hub>, source: Backend, interval: Duration
 async fn fetch_system_uids(source: &Backend) -> Result<Vec<Text>, CallFailure> {
     let request = timeout(DATASOURCE_TIMEOUT, source.query(None, json!({"cmd": "getSystemUIDs", "data": {}})));
     let response =
-        request.await.map_err(|_| CallFailure::new(format!("no answer within {DATASOURCE_TIMEOUT:?}")))??;
-    // Go writes an empty list as `null`.
+        request.await.map_err(|_| CallFailure::new(format!("no response within {DATASOURCE_TIMEOUT:?}")))??;
+    // Go encodes a nil slice as `null`.
     let uids = serde_json::from_slice::<Option<BTreeSet<String>>>(&response)
         .map_err(|_| CallFailure {
             response_body: response,
-            ..CallFailure::new("the answer is no JSON array of uids")
+            ..CallFailure::new("the response is not a JSON array of uids")
         })?
         .unwrap_or_default();
     if uids.len() > SYSTEM_UIDS_MAX {
-        return Err(CallFailure::new(format!("it names {} accounts, and {SYSTEM_UIDS_MAX} may be", uids.len())));
+        return Err(CallFailure::new(format!(
+            "the response lists {} accounts; the limit is {SYSTEM_UIDS_MAX}",
+            uids.len()
+        )));
     }
     Ok(uids.into_iter().filter(|uid| check_uid(uid).is_ok()).map(Text::from).collect())
 }

@@ -1,4 +1,4 @@
-//! One call to a back end, over HTTP or gRPC, and how it ended (webhooks-and-config 1.3, 1.4).
+//! Makes a single call to a backend over HTTP or gRPC, and classifies failures (webhooks-and-config 1.3, 1.4).
 
 use super::address::{Address, Protocol, percent_decode};
 use super::connect::Client;
@@ -18,25 +18,27 @@ use tokio::sync::Semaphore;
 
 const USER_AGENT: &str = concat!("wukongim/", env!("CARGO_PKG_VERSION"));
 
-/// What is sent.
+/// A request to a backend.
 pub struct Call {
-    /// The data source has none.
+    /// The event name, or `None` for a data source request.
     pub event: Option<&'static str>,
+    /// The value of the `x-call-id` header.
     pub id: String,
-    /// JSON.
+    /// The JSON body.
     pub body: Vec<u8>,
-    /// It is a question. Else the status of HTTP is all that counts.
+    /// `true` if the caller needs the response body. Otherwise, the status alone decides the result of an HTTP call.
     pub needs_response_body: bool,
 }
 
-/// Why a call did not succeed.
+/// A failed call to a backend.
 pub struct CallFailure {
-    /// Nobody looked at what it carried.
+    /// `true` if the backend was unreachable or overloaded, so the content of the call is not the cause.
     pub unavailable: bool,
-    /// Of HTTP, if that is what failed.
+    /// The HTTP status, if the call failed because of it.
     pub status: Option<StatusCode>,
+    /// A description for operators. It contains no text from the response body.
     pub reason: String,
-    /// The receiver's own words, which may repeat anything that it was sent.
+    /// The backend's response body. It may echo any part of the request, including secrets.
     pub response_body: Bytes,
 }
 
@@ -45,31 +47,32 @@ impl CallFailure {
         Self { unavailable: false, status: None, reason: reason.into(), response_body: Bytes::new() }
     }
 
-    /// Only the innermost cause says something to an operator.
+    /// Creates a failure from the root cause of `error`. The outer errors are too generic to help an operator.
     fn from_error(context: &str, error: &(dyn Error + 'static)) -> Self {
         let cause = std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error);
         Self::new(format!("{context}: {cause}"))
     }
 }
 
-/// A receiver with the connections to it.
+/// The address, signing secret and connection pool of one backend.
 pub struct Endpoint {
     pub address: Address,
     pub secret: Option<Secret>,
     pub client: Client,
-    /// One for each call that may be under way.
+    /// Limits the number of in-flight calls.
     pub permits: Semaphore,
 }
 
 impl Endpoint {
-    /// Makes the call once, and gives the data of its answer. The caller has the deadline.
+    /// Makes one attempt and returns the response body. The caller must apply the timeout.
     pub async fn call(&self, call: Call) -> Result<Bytes, CallFailure> {
         let _permit = self.permits.acquire().await;
         let needs_response_body = call.needs_response_body;
-        let request = self.build_request(call).map_err(|e| CallFailure::from_error("no request can be made", &e))?;
+        let request =
+            self.build_request(call).map_err(|e| CallFailure::from_error("failed to build the request", &e))?;
         let response = self.client.request(request).await.map_err(|e| match e.is_connect() {
             true => CallFailure { unavailable: true, ..CallFailure::from_error("no connection", &e) },
-            false => CallFailure::from_error("the connection broke", &e),
+            false => CallFailure::from_error("the connection was lost", &e),
         })?;
         match (response.status(), self.address.protocol) {
             (status, _) if !status.is_success() => {
@@ -78,7 +81,7 @@ impl Endpoint {
                     if status.is_redirection() { " (redirects are not followed: set the final URL)" } else { "" };
                 let response_body =
                     if needs_response_body && status.is_client_error() && status != StatusCode::PAYLOAD_TOO_LARGE {
-                        // It may be a refusal, so it has all the time of the call.
+                        // The body may be a denial, so read it without the short drain timeout.
                         read_body(response.into_body()).await.map(Collected::to_bytes).unwrap_or_default()
                     } else {
                         drain_body(response).await
@@ -111,7 +114,7 @@ impl Endpoint {
                 .body(body.into());
         }
         if let Some(Secret(secret)) = &self.secret {
-            let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
+            let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts keys of any length");
             let signature = mac.chain_update(&call.body).finalize().into_bytes();
             request = request.header("x-signature-256", format!("sha256={signature:x}"));
         }
@@ -121,7 +124,8 @@ impl Endpoint {
         request.header(header::CONTENT_TYPE, "application/json").body(call.body.into())
     }
 
-    /// A failure as one short line for operators, without our secrets should the receiver have repeated them.
+    /// Formats a failure as one short line for operators. Configured secrets are masked, in case the backend echoed
+    /// them.
     pub fn describe_failure(&self, failure: &CallFailure) -> String {
         let credentials = self.address.credentials.as_deref().unwrap_or_default();
         let (plaintext, encoded) = (String::from_utf8_lossy(credentials), STANDARD.encode(credentials));
@@ -143,10 +147,10 @@ async fn read_body(body: Incoming) -> Result<Collected<Bytes>, CallFailure> {
     Limited::new(body, RESPONSE_BYTES_MAX)
         .collect()
         .await
-        .map_err(|e| CallFailure::from_error("the answer cannot be read", &*e))
+        .map_err(|e| CallFailure::from_error("failed to read the response", &*e))
 }
 
-/// The body of an answer whose status has decided already; nothing if it is slow, long or cut off.
+/// Reads a body that does not affect the result. Returns an empty body if it is slow, too large or truncated.
 async fn drain_body(response: Response<Incoming>) -> Bytes {
     let body = tokio::time::timeout(DRAIN_TIMEOUT, read_body(response.into_body())).await;
     body.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()
@@ -154,11 +158,11 @@ async fn drain_body(response: Response<Incoming>) -> Bytes {
 
 async fn read_grpc_response(response: Response<Incoming>) -> Result<Bytes, CallFailure> {
     let (head, body) = response.into_parts();
-    // An error often comes in the head alone.
+    // A gRPC error often has its status in the headers and no body (a "Trailers-Only" response).
     let body = if head.headers.contains_key("grpc-status") { Collected::default() } else { read_body(body).await? };
     let field = |name: &str| body.trailers().unwrap_or(&head.headers).get(name).and_then(|value| value.to_str().ok());
     let status =
-        field("grpc-status").ok_or_else(|| CallFailure::new("the answer is not gRPC: it has no grpc-status"))?;
+        field("grpc-status").ok_or_else(|| CallFailure::new("the response is not gRPC: it has no grpc-status"))?;
     if status != grpc::OK {
         return Err(CallFailure {
             unavailable: status == grpc::UNAVAILABLE,
@@ -167,13 +171,13 @@ async fn read_grpc_response(response: Response<Incoming>) -> Result<Bytes, CallF
             response_body: percent_decode(field("grpc-message").unwrap_or_default()).into(),
         });
     }
-    let event_response =
-        grpc::decode_response(&body.to_bytes()).ok_or_else(|| CallFailure::new("the answer is no EventResp"))?;
+    let event_response = grpc::decode_response(&body.to_bytes())
+        .ok_or_else(|| CallFailure::new("the response is not a valid EventResp"))?;
     match event_response.status {
         grpc::SUCCESS => Ok(event_response.data),
         other => Err(CallFailure {
             response_body: event_response.data,
-            ..CallFailure::new(format!("EventResp.status is {other}, and success is 1"))
+            ..CallFailure::new(format!("EventResp.status is {other}, expected 1 (success)"))
         }),
     }
 }

@@ -1,14 +1,15 @@
-//! The messages of `wkhook.WebhookService` (webhooks-and-config 1.4), in the frames of gRPC.
+//! The protobuf messages of `wkhook.WebhookService` and their gRPC framing (webhooks-and-config 1.4).
 
 use bytes::Bytes;
 use prost::Message;
 
-/// Values of `grpc-status`.
+/// The `grpc-status` value for success.
 pub const OK: &str = "0";
+/// The `grpc-status` value for a service that is temporarily unavailable.
 pub const UNAVAILABLE: &str = "14";
-/// Of [`EventResp::status`].
+/// The value of [`EventResp::status`] for success.
 pub const SUCCESS: i32 = 1;
-/// In front of a message: whether it is compressed, and its length.
+/// Size of the gRPC message prefix: a 1-byte compression flag and a 4-byte length.
 const PREFIX_BYTES: usize = 5;
 
 #[derive(Message)]
@@ -19,7 +20,7 @@ struct EventReq {
     data: Vec<u8>,
 }
 
-/// What a receiver answers.
+/// The backend's response to `SendWebhook`.
 #[derive(Message)]
 pub struct EventResp {
     #[prost(int32, tag = "1")]
@@ -28,19 +29,20 @@ pub struct EventResp {
     pub data: Bytes,
 }
 
-/// The body of a call.
+/// Encodes a request body: one uncompressed `EventReq` with its prefix.
 pub fn encode_request(event: &str, data: Vec<u8>) -> Vec<u8> {
     let message = EventReq { event: event.to_owned(), data };
     let length = message.encoded_len();
     let mut body = Vec::with_capacity(PREFIX_BYTES + length);
     body.push(0);
     body.extend_from_slice(&(length as u32).to_be_bytes());
-    // A vector has room for everything.
+    // Encoding into a `Vec` cannot fail.
     let _ = message.encode(&mut body);
     body
 }
 
-/// The one message of an answer's body. No compression was offered, so none is read.
+/// Decodes a response body with exactly one message. Returns `None` if the message is malformed or compressed; the
+/// client does not offer compression.
 pub fn decode_response(body: &Bytes) -> Option<EventResp> {
     let (&[compressed, length @ ..], message) = body.split_first_chunk::<PREFIX_BYTES>()?;
     let is_valid = compressed == 0 && u32::from_be_bytes(length) as usize == message.len();

@@ -1,4 +1,4 @@
-//! Requests to somebody who is no receiver of hooks, over the same kind of connection.
+//! An HTTP client for destinations that are not hook receivers. It uses the same connection and TLS setup as webhooks.
 
 use super::{Address, Role, Settings, connect};
 use base64::Engine;
@@ -9,7 +9,7 @@ use hyper::{Request, Response, header};
 use std::time::Duration;
 use tonic::codegen::StdError;
 
-/// Sends requests to one address, with the user and password that it names.
+/// Sends HTTP requests to one address. Credentials in the address are sent as Basic authentication.
 #[derive(Debug)]
 pub struct HttpSender {
     address: Address,
@@ -18,25 +18,28 @@ pub struct HttpSender {
 }
 
 impl HttpSender {
-    /// It trusts the certificates that the `webhooks` trust.
+    /// Creates a sender that trusts the same root certificates as `webhooks`. `timeout` applies to each request.
     ///
     /// # Errors
-    /// There are none, with the remedy.
+    /// Returns an error if the root certificates cannot be loaded. The message includes the remedy.
     pub fn new(address: Address, webhooks: &Settings, timeout: Duration) -> Result<Self, String> {
-        // Of a receiver only the address counts for whom to trust.
+        // `tls_config` only looks at the address, so the role is arbitrary.
         let receivers = vec![(address.clone(), Role::TokenCheck { timeout })];
         let tls = connect::tls_config(&Settings { receivers, ..webhooks.clone() })?;
         Ok(Self { client: connect::build_client(&address, tls, 1, timeout), address, timeout })
     }
 
-    /// Without user and password.
+    /// Returns the URL without the user and password.
     #[must_use]
     pub fn url(&self) -> String {
         self.address.url_for_event(None)
     }
 
+    /// Sends a request and reads the whole response. An HTTP error status is returned as a normal response.
+    ///
     /// # Errors
-    /// No answer came in time, or one of more than `answer_max` bytes.
+    /// Returns an error if the connection fails, the request times out, or the response body exceeds
+    /// `response_bytes_max` bytes.
     pub async fn send(
         &self,
         mut request: Request<Bytes>,

@@ -1,31 +1,42 @@
-//! Sizes, counts and times of calls to back ends.
+//! Limits and timeouts for calls to backends.
 
 use std::time::Duration;
 
-/// For a connection with its TLS handshake, and never more than half of a call's time: then it is known that nobody saw the call.
+/// Timeout for establishing a connection, including the TLS handshake.
+///
+/// It is capped at half of the call timeout. An unreachable backend thus causes a connect error, which proves that the
+/// backend did not receive the call.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// An unused connection of HTTP is closed after this. Common servers wait 2 s or more, so no call crosses their close on its way.
+/// Time after which an idle HTTP connection is closed. Common servers wait at least 2 s, so a call does not race with a
+/// close by the server.
 pub const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for gRPC, whose servers announce their close.
+/// Time after which an idle gRPC connection is closed. It can be long, because gRPC servers announce a close in
+/// advance.
 pub const GRPC_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A connection of gRPC that has calls and was silent for so long gets a ping, and ends when that has no answer in the second time.
+/// The keepalive interval and timeout of a gRPC connection with in-flight calls. The client sends a ping after the
+/// interval without incoming data, and closes the connection if the ping times out.
 pub const GRPC_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(5));
-/// Calls to one receiver that are under way at once; others wait for their turn.
+/// Maximum number of in-flight calls to one receiver. Further calls wait.
 pub const CONCURRENT_CALLS_MAX: usize = 512;
-/// Open files for each such call over HTTP, and for all of them over gRPC: a connection in use, and one that is being made.
+/// File descriptors per in-flight HTTP call, or per gRPC receiver: one connection in use and one being established.
 pub const FILE_DESCRIPTORS_PER_CALL: usize = 2;
-/// Bytes of an answer: room for the largest payload in base64, and for the longest list of system accounts.
+/// Maximum size of a response body in bytes. It fits the largest payload in base64 and the longest list of system
+/// accounts.
 pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
-/// A body that decides nothing is read for so long, to keep its connection and to quote it.
+/// Timeout for reading a response body that does not affect the result. The body is read to reuse the connection and to
+/// quote it in errors.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
-/// Characters of a receiver's own words in the text of a failure.
+/// Maximum number of characters of a response body that are quoted in an error message.
 pub const EXCERPT_CHARS_MAX: usize = 200;
-/// Messages of one `msg.notify` that an operator may ask for.
+/// Upper bound for the configured number of messages in one `msg.notify` call.
 pub const BATCH_SIZE_MAX: u32 = 5_000;
-/// Calls of `msg.notify` that one shard has under way. An answer waits for the shard's next turn, so with one a busy shard falls behind;
-/// and calls that leave together cost less than each alone.
+/// Maximum number of in-flight `msg.notify` calls per shard.
+///
+/// A shard only handles a response in its next turn, so a busy shard would fall behind with one call at a time. Calls
+/// that are sent together are also cheaper than separate calls.
 pub const NOTIFY_CONCURRENCY: u32 = 4;
-/// The data source has so long for its answer.
+/// Timeout for a request to the data source.
 pub const DATASOURCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after its first failure; each further one doubles it, up to `datasource.interval`.
+/// Backoff after the first failed request to the data source. It doubles after each further failure, up to
+/// `datasource.interval`.
 pub const DATASOURCE_BACKOFF_MIN: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! Calls to back ends over HTTP and gRPC: webhooks, the hook before a message is accepted, the token check and the data source.
+//! Calls to backends over HTTP and gRPC: webhooks, the `beforeSend` interceptor, the token check and the data source.
 
 mod address;
 mod bodies;
@@ -27,10 +27,13 @@ use tokio::sync::Semaphore;
 use wukong_api::config::{FeedConfig, HookConfig};
 use wukong_api::ids::Receiver;
 
-/// Gives the hub a caller for each receiver. Together they keep within so many open `files`.
+/// Registers a caller for each configured receiver with the hub, and starts polling the data source if there is one.
+///
+/// The receivers share a budget of `file_descriptors`, which limits their concurrency. `shards` is the number of shards
+/// on this node.
 ///
 /// # Errors
-/// There are no certificates to trust, with the remedy.
+/// Returns an error if the root certificates cannot be loaded or the operating system provides no random numbers.
 pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shards: u8) -> Result<(), String> {
     let tls = connect::tls_config(settings)?;
     let mut config = HookConfig::default();
@@ -46,11 +49,12 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
             let client = connect::build_client(address, tls.clone(), concurrency, timeout);
             let (address, secret, permits) = (address.clone(), settings.secret.clone(), Semaphore::new(concurrency));
             Backend::new(Endpoint { address, secret, client, permits }, settings.body_options)
-                .map_err(|e| format!("the operating system gives no random numbers: {e}."))
+                .map_err(|e| format!("failed to get random numbers from the operating system: {e}."))
         };
         let (receiver, timeout) = match role {
             Role::Webhook(receiver, feeds) => {
-                // A share for each feed and shard: a call that waited for its turn could run out of time at a receiver that is well.
+                // Divide the concurrency among feeds and shards. A call that had to wait for a permit could time out
+                // even though the receiver is healthy.
                 let feed_concurrency = (concurrency / feeds.len().max(1) / usize::from(shards)).max(1) as u32;
                 config.feeds.extend(
                     feeds.iter().map(|f| FeedConfig { concurrency: f.concurrency.min(feed_concurrency), ..f.clone() }),

@@ -1,4 +1,4 @@
-//! What the operator chose about calls to back ends.
+//! The configuration of calls to backends, and the summary and warnings about it that are printed at startup.
 
 use super::address::{Address, Protocol};
 use super::bodies::BodyOptions;
@@ -10,19 +10,21 @@ use std::time::Duration;
 use wukong_api::config::{FeedConfig, Interceptor};
 use wukong_api::ids::Receiver;
 
-/// What calls are signed with. `Debug` does not show it.
+/// The value of `webhook.secret`. It signs HTTP calls and authenticates gRPC calls. `Debug` masks it.
 #[derive(Clone)]
 pub struct Secret(pub(super) String);
 
 impl Secret {
+    /// Validates a secret. It must be a valid header value, because gRPC calls send it in a header.
+    ///
     /// # Errors
-    /// It cannot stand in a header, as it must for gRPC.
+    /// Returns a usage hint if `text` is empty, is not printable ASCII, or starts or ends with a space.
     pub fn new(text: &str) -> Result<Self, &'static str> {
         let is_valid =
             !text.is_empty() && text.trim() == text && text.bytes().all(|b| b == b' ' || b.is_ascii_graphic());
         is_valid
             .then(|| Self(text.to_owned()))
-            .ok_or("give printable ASCII without blanks at its ends: openssl rand -hex 32")
+            .ok_or("expected printable ASCII without leading or trailing spaces; try: openssl rand -hex 32")
     }
 }
 
@@ -32,22 +34,27 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What a back end is called for.
+/// The purpose for which a backend is called.
 #[derive(Clone, Debug)]
 pub enum Role {
-    /// It is told of these, which all name this receiver.
+    /// Receives the events of these feeds. All of the feeds must have this receiver id.
     Webhook(Receiver, Vec<FeedConfig>),
+    /// Checks each message before it is accepted (`msg.before_send`).
     BeforeSend(Interceptor),
+    /// Validates login tokens (`user.check_token`).
     TokenCheck {
+        /// Timeout for one check.
         timeout: Duration,
     },
+    /// Provides the list of system accounts.
     DataSource {
+        /// Interval between two polls.
         interval: Duration,
     },
 }
 
 impl Role {
-    /// What operators know it by: the section of its settings.
+    /// Returns the display name, which is the name of the role's configuration section.
     pub(super) fn name(&self) -> String {
         match self {
             Self::Webhook(receiver, _) => default_name(*receiver),
@@ -57,73 +64,76 @@ impl Role {
         }
     }
 
-    /// Open files that it can use at this address.
+    /// Returns the maximum number of file descriptors that this role can use with `address`.
     pub(super) fn file_descriptors(&self, address: &Address) -> usize {
         let uses_one_connection = address.protocol == Protocol::Grpc || matches!(self, Self::DataSource { .. });
         FILE_DESCRIPTORS_PER_CALL * if uses_one_connection { 1 } else { CONCURRENT_CALLS_MAX }
     }
 }
 
-/// See the module. By default nobody is called.
+/// The configuration of all calls to backends. The default has no receivers.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
+    /// The backends to call. An address can appear several times with different roles.
     pub receivers: Vec<(Address, Role)>,
+    /// The secret for all calls. `None` means that calls are not signed.
     pub secret: Option<Secret>,
-    /// Certificates that are trusted in place of the system's.
+    /// A PEM file with root certificates to trust instead of the system's (`webhook.caFile`).
     pub ca_file: Option<PathBuf>,
-    /// For so long stored messages gather.
+    /// Time for which stored messages are collected into one batch before delivery. `None` uses the core's default.
     pub batch_delay: Option<Duration>,
+    /// Settings for the content of webhook bodies.
     pub body_options: BodyOptions,
 }
 
 impl Settings {
-    /// Reads the certificates to trust, as a start does.
+    /// Checks that the root certificates can be loaded, in the same way as at startup.
     ///
     /// # Errors
-    /// There are none, with the remedy.
+    /// Returns an error if they cannot be loaded. The message includes the remedy.
     pub fn check_root_certs(&self) -> Result<(), String> {
         super::connect::tls_config(self).map(drop)
     }
 
-    /// Whether a receiver goes by this name, which is the section of its settings.
+    /// Returns `true` if a receiver is configured in the section `name`, such as `beforeSend`.
     #[must_use]
     pub fn has_receiver(&self, name: &str) -> bool {
         self.receivers.iter().any(|(_, role)| role.name() == name)
     }
 
-    /// Open files that all receivers can use.
+    /// Returns the maximum number of file descriptors that all receivers together can use.
     #[must_use]
     pub fn file_descriptors(&self) -> usize {
         self.receivers.iter().map(|(address, role)| role.file_descriptors(address)).sum()
     }
 
-    /// Who is called for what, a line for each.
+    /// Returns one line per receiver with its name, address and purpose.
     pub fn summary(&self) -> impl Iterator<Item = String> {
         self.receivers.iter().map(|(address, role)| {
             let purpose = match role {
                 Role::Webhook(_, feeds) => {
-                    format!("is told of {}", feeds.iter().map(|f| f.feed.kind.event()).collect::<Vec<_>>().join(", "))
+                    format!("receives {}", feeds.iter().map(|f| f.feed.kind.event()).collect::<Vec<_>>().join(", "))
                 }
-                Role::BeforeSend(_) => "is asked before a message is accepted".to_owned(),
-                Role::TokenCheck { .. } => "judges logins, in place of the tokens of POST /user/token".to_owned(),
-                Role::DataSource { .. } => "is asked for system accounts".to_owned(),
+                Role::BeforeSend(_) => "checks each message before it is accepted".to_owned(),
+                Role::TokenCheck { .. } => "validates logins; tokens from POST /user/token are not used".to_owned(),
+                Role::DataSource { .. } => "provides the list of system accounts".to_owned(),
             };
             format!("{} at {address} {purpose}", role.name())
         })
     }
 
-    /// One for each receiver to which something secret travels in clear.
+    /// Returns one warning for each receiver whose calls carry secrets or signatures over the network without TLS.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         self.receivers.iter().filter(|(address, _)| address.is_remote_plaintext()).filter_map(|(address, role)| {
             let danger = match (role, &self.secret, address.protocol) {
                 (Role::TokenCheck { .. }, ..) => "read the tokens of your users",
-                _ if address.credentials.is_some() => "read its password",
+                _ if address.credentials.is_some() => "read the password in the URL",
                 (_, Some(_), Protocol::Grpc) => "read webhook.secret",
-                (_, Some(_), Protocol::Http) => "read signed calls and send them again",
+                (_, Some(_), Protocol::Http) => "read and replay signed calls",
                 (_, None, _) => return None,
             };
             Some(format!(
-                "{} at {address} is called without TLS, so whoever listens on that network can {danger}: use https://.",
+                "{} at {address} is called without TLS, so an eavesdropper on the network can {danger}: use https://.",
                 role.name()
             ))
         })

@@ -117,7 +117,9 @@ impl BodyBudget {
         }
         match timeout(self.limits.read_timeout, self.collect(body, content_length)).await {
             Ok(result) => result,
-            Err(_) => Err(HttpError::with_code(StatusCode::REQUEST_TIMEOUT, "the request body was not received within 30 s")),
+            Err(_) => {
+                Err(HttpError::with_code(StatusCode::REQUEST_TIMEOUT, "the request body was not received within 30 s"))
+            }
         }
     }
 
@@ -274,7 +276,8 @@ fn too_large_error() -> HttpError {
 }
 
 fn evicted_error() -> HttpError {
-    let reason = "out of memory for request bodies; this upload was the slowest. Retry, with a smaller body if possible";
+    let reason =
+        "out of memory for request bodies; this upload was the slowest. Retry, with a smaller body if possible";
     HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
@@ -343,7 +346,11 @@ mod tests {
             drop(reservation);
             assert_eq!(used_bytes(&budget), 0);
             for (length, content_length) in [(1_025 * KIB, None), (0, Some(1_025 * KIB))] {
-                let error = budget.read(complete_body(length), content_length).await.err().expect("an oversized body should be rejected");
+                let error = budget
+                    .read(complete_body(length), content_length)
+                    .await
+                    .err()
+                    .expect("an oversized body should be rejected");
                 assert_eq!((error.code, used_bytes(&budget)), (StatusCode::PAYLOAD_TOO_LARGE, 0));
             }
         });

@@ -263,7 +263,11 @@ mod tests {
         permits[..6].iter().for_each(ConnPermit::mark_authenticated);
         assert_eq!(next_victim(&limiter, &permits), Some(6), "unauthenticated connections should be evicted first");
         permits[6].mark_authenticated();
-        assert_eq!(next_victim(&limiter, &permits), Some(0), "a quarter of the capacity is left to unauthenticated connections");
+        assert_eq!(
+            next_victim(&limiter, &permits),
+            Some(0),
+            "a quarter of the capacity is left to unauthenticated connections"
+        );
     }
 
     #[test]

@@ -82,9 +82,9 @@ fn parse_array<'a, T>(
         }
     });
     match count {
-        n if n > limit => Err(HttpError::new(format!(
-            "{name} has {n} elements, but at most {limit} are allowed; split the request"
-        ))),
+        n if n > limit => {
+            Err(HttpError::new(format!("{name} has {n} elements, but at most {limit} are allowed; split the request")))
+        }
         _ if all_valid => Ok(elements),
         _ => Err(type_error(name, expected)),
     }

@@ -28,7 +28,8 @@ const ROUTE_PATH: &str = "/route";
 /// The prefix of the routes for load generators, which can have their own token.
 const BENCH_PREFIX: &str = "/bench/v1/";
 
-const ALLOW_HEADERS: &str = "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, accept, \
+const ALLOW_HEADERS: &str = "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, \
+    accept, \
     origin, Cache-Control, X-Requested-With, appid, noncestr, sign, timestamp";
 const CORS_HEADERS: [(HeaderName, HeaderValue); 4] = [
     (header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*")),
@@ -150,8 +151,7 @@ fn authenticate(api: &Api, request: &Request) -> Result<(), Box<Response>> {
         api.settings.bench.as_ref().and_then(|bench| bench.token.as_ref()).filter(|_| path.starts_with(BENCH_PREFIX))
     {
         let bearer = header_bytes("authorization").strip_prefix(b"Bearer ").unwrap_or_default();
-        let error_body =
-            || json!({"error": "the Authorization header must be `Bearer <value of bench.apiToken>`"});
+        let error_body = || json!({"error": "the Authorization header must be `Bearer <value of bench.apiToken>`"});
         return match tokens_match(expected, bearer) {
             true => Ok(()),
             false => Err(Box::new(response::json(StatusCode::UNAUTHORIZED, &error_body()))),

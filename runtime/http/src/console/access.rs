@@ -1,4 +1,5 @@
-//! What is judged before anybody's account: which page asks, from where, and how often it has guessed.
+//! Checks that the console applies before it looks at an account: the origin of the request, whether the client is
+//! local, and the rate limit on failed logins.
 
 use super::limits::{FAILED_LOGIN_ADDRS_MAX, FAILED_LOGIN_WINDOW, FAILED_LOGINS_MAX};
 use axum::http::HeaderMap;
@@ -11,9 +12,11 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or(INVALID_HEADER))
 }
 
-/// Whether a browser says that a page other than the console asks. Another port of the same machine is another page.
+/// Returns `true` if the browser's headers show that a page other than the console made the request. Another port on
+/// the same host counts as another origin.
 pub fn is_cross_origin(headers: &HeaderMap) -> bool {
-    // This one is right also behind a proxy that changes `Host`, but browsers send it only over TLS and to their own machine.
+    // `Sec-Fetch-Site` is correct even behind a proxy that rewrites `Host`, but browsers send it only over TLS or to
+    // localhost.
     if let Some(site) = header_text(headers, "sec-fetch-site") {
         return !matches!(site, "same-origin" | "none");
     }
@@ -23,39 +26,45 @@ pub fn is_cross_origin(headers: &HeaderMap) -> bool {
     Origin::parse(origin).is_none_or(|origin| !own_origins.contains(&Some(origin)))
 }
 
-/// Whether the caller sits at this machine, and calls it by a name that no stranger can point at it.
+/// Returns `true` if the client connects directly from this host, without a proxy.
+///
+/// The `Host` header must also be a loopback name or address, which protects against DNS rebinding.
 pub fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
     peer.is_loopback()
         && header_text(headers, "host").and_then(Host::parse_with_port).is_some_and(|(host, _)| host.is_loopback())
         && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
-/// Wrong passwords of the current window, by address.
+/// Limits failed logins per client address within a fixed time window.
 #[derive(Default)]
 pub struct LoginLimiter {
+    /// The time of the first failure in the current window. `None` if there has been no failure.
     window_start: Option<Instant>,
+    /// The number of failures in the current window, by [`rate_limit_key`].
     failures: HashMap<IpAddr, u32>,
 }
 
 impl LoginLimiter {
+    /// Returns `true` if `peer` may try to log in. Starts a new window if the current one has ended.
     pub fn allows_attempt(&mut self, peer: IpAddr) -> bool {
         if self.window_start.is_some_and(|window_start| window_start.elapsed() >= FAILED_LOGIN_WINDOW) {
             *self = Self::default();
         }
-        // Strangers do not lock out whoever sits at the machine.
+        // Remote clients that fill the table must not lock out a local user.
         let has_capacity =
             peer == Ipv4Addr::LOCALHOST || peer == Ipv6Addr::LOCALHOST || self.failures.len() < FAILED_LOGIN_ADDRS_MAX;
         self.failures.get(&rate_limit_key(peer)).map_or(has_capacity, |count| *count < FAILED_LOGINS_MAX)
     }
 
-    /// Counts one, and says whether it is the first of this address.
+    /// Counts a failed login. Returns `true` if it is the first one from this address in the current window.
     pub fn record_failure(&mut self, peer: IpAddr) -> bool {
         self.window_start.get_or_insert_with(Instant::now);
         *self.failures.entry(rate_limit_key(peer)).and_modify(|count| *count += 1).or_insert(1) == 1
     }
 }
 
-/// Whoever has one address of IPv6 has its /64.
+/// Returns the address under which failures are counted. IPv6 addresses are grouped by /64, because one client usually
+/// controls the whole prefix.
 fn rate_limit_key(peer: IpAddr) -> IpAddr {
     match peer {
         IpAddr::V4(_) => peer,

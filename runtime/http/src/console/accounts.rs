@@ -1,4 +1,4 @@
-//! Who may sign in, and which routes of the API they reach (http-api 15.2, 15.3).
+//! Console accounts, their permissions, and the API routes that the console forwards (http-api 15.2, 15.3).
 
 use axum::http::Method;
 use sha2::{Digest, Sha256};
@@ -8,7 +8,8 @@ use subtle::ConstantTimeEq;
 
 const ALL_PERMISSIONS: &str = "*:*";
 
-/// The GETs that are passed on. A plugin's own routes are not among them: a page that it serves would run as the console.
+/// The GET routes that the console forwards. Plugin routes are excluded, because a page served by a plugin would run
+/// with the console's origin.
 const READ_ROUTES: &[&str] = &[
     "/channel/blacklist",
     "/channel/info",
@@ -39,16 +40,17 @@ const READ_ROUTES: &[&str] = &[
     "/varz/setting",
 ];
 
-/// What a route of the API asks of an account.
+/// The permission that an account needs to call an API route.
 #[derive(Clone, Copy)]
 pub enum RouteAccess {
+    /// Any signed-in account may call the route.
     Login,
-    /// The action `w` on this resource.
+    /// The account needs write permission (`w`) on this resource.
     Write(&'static str),
 }
 
 impl RouteAccess {
-    /// `None`: the console's port does not serve this route.
+    /// Returns the permission that a route needs, or `None` if the console does not forward the route.
     pub fn for_route(method: &Method, path: &str) -> Option<Self> {
         if method != Method::POST {
             return (method == Method::GET && READ_ROUTES.contains(&path)).then_some(Self::Login);
@@ -62,18 +64,20 @@ impl RouteAccess {
     }
 }
 
-/// An entry of `auth.users`.
+/// A console account, parsed from an entry of `auth.users`.
+///
+/// The format is `name:password:*` for full access, or `name:password:[resource:actions,...]`.
 #[derive(Clone)]
 pub struct Account {
     pub(super) name: String,
-    /// SHA-256, so that comparing takes the same time for passwords of any length.
+    /// The SHA-256 hash of the password. Comparing hashes takes the same time for passwords of any length.
     pub(super) password_hash: [u8; 32],
-    /// `resource:actions`, with commas between them.
+    /// Comma-separated `resource:actions` pairs.
     pub(super) permissions: String,
 }
 
 impl Account {
-    /// One that may do everything.
+    /// Creates an account that has all permissions.
     pub(super) fn admin(name: &str, password: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -95,12 +99,12 @@ impl Account {
 }
 
 impl FromStr for Account {
-    /// It never repeats the text, which holds a password.
+    /// A static message, so that an error never includes the input, which contains a password.
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const FORMAT_HINT: &str =
-            "write name:password:* for somebody who may do everything, or name:password:[*:r] for a reader";
+            "expected name:password:* for full access, or name:password:[*:r] for read-only access";
         let (login, permissions) = match text.strip_suffix(":*") {
             Some(login) => (login, ALL_PERMISSIONS),
             None => text.strip_suffix(']').and_then(|rest| rest.rsplit_once(":[")).ok_or(FORMAT_HINT)?,
@@ -116,7 +120,7 @@ impl FromStr for Account {
 }
 
 impl fmt::Debug for Account {
-    /// Without the password.
+    /// Formats the account without its password hash.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Account").field("name", &self.name).finish_non_exhaustive()
     }

@@ -1,15 +1,21 @@
-//! Sizes, counts and times of the console's port.
+//! Limits and timeouts of the console.
 
 use std::time::Duration;
 
-/// Connections, as far as a quarter of those of the HTTP API allows.
+/// The maximum number of console connections. The console also never takes more than a quarter of the HTTP API's
+/// connection limit.
 pub const CONNECTIONS_MAX: usize = 64;
-/// Bytes of the body of a login, and the time that they may take.
+/// The maximum size of a login request body, in bytes.
 pub const LOGIN_BYTES_MAX: usize = 4_096;
+/// The timeout for reading a login request body.
 pub const LOGIN_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Wrong passwords within [`FAILED_LOGIN_WINDOW`]: of one address, and addresses that may give any.
+/// The maximum number of failed logins from one address within [`FAILED_LOGIN_WINDOW`].
 pub const FAILED_LOGINS_MAX: u32 = 10;
+/// The maximum number of addresses with failed logins within [`FAILED_LOGIN_WINDOW`]. At this limit, logins from other
+/// addresses are rejected, except from localhost.
 pub const FAILED_LOGIN_ADDRS_MAX: usize = 256;
+/// The time after which the counts of failed logins are reset.
 pub const FAILED_LOGIN_WINDOW: Duration = Duration::from_secs(60);
-/// Sessions of an account that are remembered as signed out. When there are so many, all that began before the oldest of them have ended too.
+/// The maximum number of revoked sessions stored per account. At this limit, all sessions that started before the
+/// oldest stored one also count as revoked.
 pub const REVOKED_SESSIONS_MAX: usize = 1_024;

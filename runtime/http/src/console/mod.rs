@@ -1,6 +1,8 @@
-//! The console's port (docs/operations/console.md): its page, logins, and a way to some routes of the API.
+//! The web console (docs/operations/console.md): serves its page, handles logins, and forwards a fixed set of routes to
+//! the HTTP API.
 //!
-//! The console is a guest of the API. This module holds nothing of the node but the API's router, and calls that as a back end would.
+//! The console is a client of the API. It has no access to the node except through the API's router, which it calls
+//! like a backend does.
 
 mod access;
 mod accounts;
@@ -31,26 +33,28 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wukong_util::sync::lock;
 
-/// Where it listens unless the operator chose.
+/// The default listen address of the console.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5300));
 
 static PAGE: Page = crate::web::page!("console");
 
-/// What the operator chose.
+/// The operator's settings for the console.
 #[derive(Clone)]
 pub struct ConsoleOptions {
-    /// `None`: [`DEFAULT_ADDR`], if that is free.
+    /// The listen address. `None` means [`DEFAULT_ADDR`], if that address is free.
     pub addr: Option<SocketAddr>,
+    /// The accounts that may sign in (`auth.users`).
     pub accounts: Vec<Account>,
-    /// `None`: the one in the data directory.
+    /// The secret that signs session tokens (`jwt.secret`). `None` means the generated secret in the data directory.
     pub secret: Option<String>,
-    /// How long one lasts.
+    /// How long a session is valid after login.
     pub session_lifetime: Duration,
+    /// The `iss` claim of session tokens.
     pub issuer: String,
 }
 
 impl fmt::Debug for ConsoleOptions {
-    /// Without the secret.
+    /// Formats the options without the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConsoleOptions")
             .field("addr", &self.addr)
@@ -59,9 +63,9 @@ impl fmt::Debug for ConsoleOptions {
     }
 }
 
-/// Who may use the console of one node.
+/// The console of one node, with its accounts, sessions and login rate limiter.
 pub struct Console {
-    /// None: whoever sits at this machine needs no login, and nobody else gets in.
+    /// If empty, local clients need no login and all other clients are rejected.
     accounts: Vec<Account>,
     manager_uid: String,
     manager_token: Option<HeaderValue>,
@@ -85,10 +89,13 @@ fn internal_error(message: impl fmt::Display) -> HttpError {
 }
 
 impl Console {
-    /// The manager's `uid` and `token` are one more account: an API that the token guards must not be open at another port.
+    /// Creates the console and loads its session state from `data_dir`.
+    ///
+    /// If `manager_token` is set, it becomes the password of an additional account named `manager_uid`. Otherwise an
+    /// API that is protected by the token would be open through the console's port.
     ///
     /// # Errors
-    /// The secret cannot be made or stored.
+    /// Fails if the signing secret cannot be generated or stored.
     pub fn open(
         options: &ConsoleOptions,
         data_dir: &Path,
@@ -109,7 +116,8 @@ impl Console {
         })
     }
 
-    /// Everything at the console's port, for [`crate::api::serve`].
+    /// Returns the router for the console's port, to pass to [`crate::api::serve`]. Requests for API routes are
+    /// forwarded to `api`.
     pub fn router(self, api: Router) -> Router {
         Router::new()
             .route("/manager/login", post(login))
@@ -121,33 +129,42 @@ impl Console {
             .merge(PAGE.router("'self'"))
     }
 
+    /// Checks a username and password, subject to the rate limit on failed logins.
     fn sign_in(&self, permit: &ConnPermit, name: &str, password: &[u8]) -> Result<&Account, HttpError> {
         let (peer, mut login_limiter) = (permit.peer.to_canonical(), lock(&self.login_limiter));
         if !login_limiter.allows_attempt(peer) {
-            return Err(HttpError::with_code(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait a minute"));
+            return Err(HttpError::with_code(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too many failed logins; try again in a minute",
+            ));
         }
         self.accounts.iter().find(|account| account.has_password(password) && account.name == name).ok_or_else(|| {
             if login_limiter.record_failure(peer) {
-                tracing::warn!("the console refused a login from {peer}: wrong name or password");
+                tracing::warn!(%peer, "console login failed: wrong username or password");
             }
-            unauthorized("the name or the password is wrong")
+            unauthorized("wrong username or password")
         })
     }
 
     fn verify_session(&self, headers: &HeaderMap) -> Result<(&Account, Claims), HttpError> {
         let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let authorization = authorization.ok_or_else(|| unauthorized("sign in first: POST /manager/login"))?;
+        let authorization =
+            authorization.ok_or_else(|| unauthorized("not signed in; get a session token with POST /manager/login"))?;
         let token = authorization.strip_prefix("Bearer ").unwrap_or(authorization);
-        self.sessions.verify(token, &self.accounts).ok_or_else(|| unauthorized("the session has ended: sign in again"))
+        self.sessions
+            .verify(token, &self.accounts)
+            .ok_or_else(|| unauthorized("the session is invalid or has expired; sign in again"))
     }
 
-    /// On whose behalf a request is made.
+    /// Returns the account that makes a request, identified by a session token or by the manager token. If no accounts
+    /// are configured, a local client gets full access.
     fn authenticate(&self, permit: &ConnPermit, headers: &HeaderMap) -> Result<Account, HttpError> {
         let account = match (self.accounts.is_empty(), headers.get("token")) {
             (true, _) if access::is_local(permit.peer.to_canonical(), headers) => Account::admin("", ""),
             (true, _) => {
                 return Err(forbidden(
-                    "without an account the console opens only on the server's own machine, as 127.0.0.1 or localhost: set auth.users",
+                    "no accounts are configured, so the console accepts only local requests to 127.0.0.1 or \
+                     localhost; set auth.users to allow remote access",
                 ));
             }
             (false, Some(token)) => self.sign_in(permit, &self.manager_uid, token.as_bytes())?.clone(),
@@ -158,11 +175,13 @@ impl Console {
     }
 }
 
-/// No other page may ask, or read an answer, and no browser keeps one.
+/// Rejects cross-origin requests, and sets response headers so that other origins cannot read the response and browsers
+/// do not cache it.
 async fn reject_cross_origin(request: Request, next: Next) -> Response {
     let mut response = match access::is_cross_origin(request.headers()) {
         true => {
-            forbidden("other web pages may not use the console; a proxy must pass the header Host on").into_response()
+            forbidden("the console rejects cross-origin requests; if you use a proxy, make it forward the Host header")
+                .into_response()
         }
         false => next.run(request).await,
     };
@@ -181,7 +200,7 @@ struct LoginRequest {
     password: String,
 }
 
-/// POST /manager/login
+/// `POST /manager/login`: checks a username and password and returns a session token.
 async fn login(
     State(console): State<Arc<Console>>,
     Extension(permit): PermitExtension,
@@ -191,8 +210,8 @@ async fn login(
     let body =
         tokio::time::timeout(limits::LOGIN_READ_TIMEOUT, read_body).await.ok().and_then(Result::ok).unwrap_or_default();
     let LoginRequest { username, password } = serde_json::from_slice(&body)
-        .map_err(|_| HttpError::new("the body must be JSON with username and password"))?;
-    // The reference says 400 to a wrong pair.
+        .map_err(|_| HttpError::new("the request body must be a JSON object with username and password"))?;
+    // Upstream responds to wrong credentials with 400, not 401.
     let to_upstream_status =
         |error: HttpError| if error.code == StatusCode::UNAUTHORIZED { HttpError::new(error.msg) } else { error };
     let account = console.sign_in(&permit, &username, password.as_bytes()).map_err(to_upstream_status)?;
@@ -201,7 +220,7 @@ async fn login(
         .into_response())
 }
 
-/// POST /manager/logout
+/// `POST /manager/logout`: revokes the caller's session.
 async fn logout(State(console): State<Arc<Console>>, headers: HeaderMap) -> HandlerResult {
     let (_, claims) = console.verify_session(&headers)?;
     tokio::task::spawn_blocking(move || console.sessions.revoke(claims))
@@ -211,7 +230,7 @@ async fn logout(State(console): State<Arc<Console>>, headers: HeaderMap) -> Hand
     Ok(Json(json!({"status": 200})).into_response())
 }
 
-/// GET /manager/session
+/// `GET /manager/session`: returns the caller's username and permissions.
 async fn session(
     State(console): State<Arc<Console>>,
     Extension(permit): PermitExtension,
@@ -221,7 +240,8 @@ async fn session(
     Ok(Json(json!({"username": account.name, "permissions": account.permissions})).into_response())
 }
 
-/// Makes the same request of the API, with the manager token in place of whatever the browser said.
+/// Checks the caller's permissions and forwards the request to the API. The browser's headers are dropped, and the
+/// manager token is added.
 async fn forward_to_api(
     console: Arc<Console>,
     api: Router,
@@ -231,12 +251,14 @@ async fn forward_to_api(
     let (head, body) = request.into_parts();
     let (account, path) = (console.authenticate(&permit, &head.headers)?, head.uri.path());
     let not_found =
-        || HttpError::with_code(StatusCode::NOT_FOUND, "the console's port has no such route; ask the HTTP API");
+        || HttpError::with_code(StatusCode::NOT_FOUND, "the console does not serve this route; use the HTTP API port");
     if let RouteAccess::Write(resource) = RouteAccess::for_route(&head.method, path).ok_or_else(not_found)? {
         if !account.can_write(resource) {
-            return Err(forbidden(format!("this account lacks the permission {resource}:w in auth.users")));
+            return Err(forbidden(format!(
+                "this account does not have the permission {resource}:w; grant it in auth.users"
+            )));
         }
-        tracing::info!("the console calls {path} for {:?} at {}", account.name, permit.peer);
+        tracing::info!(path, account = ?account.name, peer = %permit.peer, "forwarding console write request");
     }
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (head.method, head.uri);

@@ -1,4 +1,7 @@
-//! Sessions are JSON Web Tokens (http-api 15.1). Only our own are ever read, so the header is a constant and chooses nothing.
+//! Console sessions, implemented as JSON Web Tokens (http-api 15.1).
+//!
+//! The server accepts only tokens that it issued. The algorithm is therefore always HS256, and the token's header is
+//! never parsed.
 
 use super::limits::REVOKED_SESSIONS_MAX;
 use super::{Account, ConsoleOptions};
@@ -15,11 +18,11 @@ use wukong_storage::file;
 use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 
-/// In the data directory.
+/// The name of the state file in the data directory.
 const FILE: &str = "CONSOLE";
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 
-/// What a token says. Times are seconds.
+/// The claims of a session token (RFC 7519). Times are in Unix seconds.
 #[derive(Serialize, Deserialize)]
 pub struct Claims {
     iss: String,
@@ -32,25 +35,27 @@ pub struct Claims {
 /// The content of [`FILE`].
 #[derive(Clone, Serialize, Deserialize)]
 struct StoredState {
+    /// The generated signing secret, used unless `jwt.secret` is set.
     secret: String,
-    /// `iat` and `jti` of sessions that were signed out, by account: none can push out those of another.
+    /// The `iat` and `jti` of revoked sessions, by account name. Each account has its own set, so that one account
+    /// cannot evict the entries of another.
     ended: BTreeMap<String, BTreeSet<(u64, String)>>,
 }
 
-/// See the module.
+/// Issues, verifies and revokes session tokens.
 pub struct Sessions {
     dir: PathBuf,
     secret: String,
     issuer: String,
     lifetime: Duration,
     stored: Mutex<StoredState>,
-    /// Held while the file is written, which no request should wait for.
+    /// Serializes writes to the file. This is a separate lock, so that token verification never waits for the disk.
     write_lock: Mutex<()>,
 }
 
 fn random_token() -> Result<String, String> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|e| format!("the operating system gives no random numbers: {e}"))?;
+    getrandom::fill(&mut bytes).map_err(|e| format!("failed to get random bytes from the operating system: {e}"))?;
     Ok(BASE64.encode(bytes))
 }
 
@@ -60,7 +65,10 @@ fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
 }
 
 impl Sessions {
-    /// Makes the secret at the first start, and when its file is damaged: that costs no more than a login.
+    /// Loads the session state from `dir`.
+    ///
+    /// Generates a new secret if the file is missing or corrupt. A new secret is harmless: users only have to sign in
+    /// again.
     pub fn open(dir: &Path, options: &ConsoleOptions) -> Result<Self, String> {
         let loaded =
             file::read_checksummed(&dir.join(FILE)).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
@@ -82,13 +90,16 @@ impl Sessions {
         })
     }
 
-    /// The password is part of the key: a new one ends the account's sessions, and a `jwt.secret` copied from a sample forges none.
+    /// Returns the HMAC of `signing_input` for an account.
+    ///
+    /// The key includes the password hash. A password change therefore invalidates the account's sessions, and a
+    /// `jwt.secret` copied from a public example is not enough to forge a token.
     fn mac(&self, account: &Account, signing_input: &str) -> Hmac<Sha256> {
         let key = [self.secret.as_bytes(), &account.password_hash].concat();
         Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length").chain_update(signing_input)
     }
 
-    /// A new token, and when it ends.
+    /// Returns a new session token and its expiry time in Unix seconds.
     pub fn issue_token(&self, account: &Account) -> Result<(String, u64), String> {
         let iat = wall_ms() / 1_000;
         let exp = iat + self.lifetime.as_secs();
@@ -100,7 +111,7 @@ impl Sessions {
         Ok((format!("{signing_input}.{signature}"), exp))
     }
 
-    /// Whose session it is, if it lasts.
+    /// Returns the account and claims of a token, or `None` if the token is invalid, expired or revoked.
     pub fn verify<'a>(&self, token: &str, accounts: &'a [Account]) -> Option<(&'a Account, Claims)> {
         let (signing_input, signature) = token.rsplit_once('.')?;
         let claims: Claims = serde_json::from_slice(&BASE64.decode(signing_input.split_once('.')?.1).ok()?).ok()?;
@@ -115,7 +126,7 @@ impl Sessions {
         (wall_ms() / 1_000 < claims.exp && !is_revoked).then_some((account, claims))
     }
 
-    /// Ends a session, also for the next process. It waits for the disk.
+    /// Revokes a session and persists the revocation, so that it survives a restart. Blocks on disk I/O.
     pub fn revoke(&self, claims: Claims) -> Result<(), String> {
         let _write_guard = lock(&self.write_lock);
         let mut stored = lock(&self.stored);

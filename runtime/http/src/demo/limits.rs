@@ -1,6 +1,7 @@
-//! The limits of the chat page's port.
+//! Connection limits of the chat page's port.
 
-/// Open connections. A browser needs one for a moment only, and the one that has been idle for longest makes room.
+/// The maximum number of open connections. A small limit is enough, because a browser needs its connection only
+/// briefly, and the longest idle connection is closed to accept a new one.
 pub const CONNECTIONS_MAX: usize = 32;
-/// When few files may be open: one, and one that takes its place.
+/// The connection limit when few file descriptors are available: one open connection, and a new one that replaces it.
 pub const CONNECTIONS_MIN: usize = 2;

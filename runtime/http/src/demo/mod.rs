@@ -1,7 +1,8 @@
-//! The port of the chat page (`web/chat`), which the reference calls the demo.
+//! Serves the chat page (`web/chat`), which upstream WuKongIM calls the demo.
 //!
-//! It hands out the page and says where the other ports are. It has no way to the shards: the page logs in at the WebSocket port and
-//! calls the HTTP API like anybody else, and is judged there. So whoever reaches this port may do nothing that they could not do before.
+//! This port serves only the page's files and the addresses of the other ports. It has no access to the shards: the
+//! page logs in at the WebSocket port and calls the HTTP API like any other client, and is authorized there. Access to
+//! this port therefore grants no additional rights.
 
 mod limits;
 
@@ -22,17 +23,18 @@ use wukong_util::access::Host;
 
 static PAGE: Page = page!("chat");
 
-/// Where the page is served unless the operator chose.
+/// The default listen address of the chat page.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5172);
-/// In a URL, the page replaces this with the host from which it was loaded.
+/// A placeholder in URLs. The page replaces it with the host that it was loaded from.
 const PAGE_HOST: &str = "{host}";
 
-/// What the operator chose.
+/// The operator's settings for the chat page.
 #[derive(Clone, Debug)]
 pub struct DemoOptions {
-    /// None: [`DEFAULT_ADDR`], if that is free.
+    /// The listen address. `None` means [`DEFAULT_ADDR`], if that address is free.
     pub addr: Option<SocketAddr>,
-    /// Where browsers reach the HTTP API, without a slash at its end.
+    /// The URL at which browsers reach the HTTP API, without a trailing slash. `None` derives it from the API's bound
+    /// address.
     pub api_url: Option<String>,
 }
 
@@ -42,9 +44,10 @@ pub struct Endpoints {
     pub http: SocketAddr,
     /// Whether the HTTP API uses TLS.
     pub https: bool,
-    /// The bound address of the WebSocket port. `None`: an external address is configured and used instead.
+    /// The bound address of the WebSocket port, or `None` if an external address is configured and used instead.
     pub websocket: Option<SocketAddr>,
-    /// The bound address of the WebSocket port with TLS. `None`: there is none, or an external address is used instead.
+    /// The bound address of the WebSocket port with TLS. `None` if there is no such port, or if an external address is
+    /// used instead.
     pub wss: Option<SocketAddr>,
     /// The response of `GET /route`.
     pub advertised: Addresses,
@@ -54,21 +57,24 @@ pub struct Endpoints {
     pub manager_token: bool,
 }
 
-/// The open port.
+/// The chat page's server, bound to its port but not yet accepting connections.
 pub struct DemoServer {
     listener: TcpListener,
-    /// Where it really listens.
+    /// The bound address.
     pub addr: SocketAddr,
-    /// How many it may have open. They are taken from those of the HTTP API.
+    /// The connection limit of this port. It is subtracted from the HTTP API's limit.
     pub connections_max: usize,
     api_url: Option<String>,
 }
 
 impl DemoServer {
-    /// None: its default address is taken, which must not keep a second server from starting.
+    /// Binds the port. `api_connections` is the HTTP API's connection limit, from which this port's limit is derived.
+    ///
+    /// Returns `None` if no address is configured and the default address cannot be bound, so that a second server on
+    /// the same host can still start.
     ///
     /// # Errors
-    /// An address that the operator chose cannot be had.
+    /// Fails if the configured address cannot be bound.
     pub fn listen(options: &DemoOptions, api_connections: usize) -> io::Result<Option<Self>> {
         let connections_max = (api_connections / 8).clamp(limits::CONNECTIONS_MIN, limits::CONNECTIONS_MAX);
         let result = bind::listeners(options.addr.unwrap_or(DEFAULT_ADDR), 1).and_then(|(mut listeners, addr)| {
@@ -87,7 +93,9 @@ impl DemoServer {
         }
     }
 
-    /// Serves until `stop`, on the caller's runtime: visitors take no time from the HTTP API.
+    /// Spawns a task that serves the page until `shutdown` is signaled.
+    ///
+    /// The task runs on the caller's runtime, so that page requests take no CPU time from the HTTP API's runtime.
     pub fn spawn(self, tls: &Tls, endpoints: &Endpoints, shutdown: watch::Receiver<bool>) {
         tokio::spawn(api::serve(
             self.listener,
@@ -100,24 +108,28 @@ impl DemoServer {
     }
 }
 
-/// `/settings.json`, which `web/chat/src/server.ts` reads. Anybody may.
+/// The public response of `/settings.json`, which `web/chat/src/server.ts` reads.
 #[derive(Clone, Serialize)]
 struct PageSettings {
     ws_url: String,
     api_url: String,
-    /// What a page that came over TLS takes in their place. Empty if there is nothing else.
+    /// Replaces `ws_url` if the page was loaded over TLS. Empty if there is no separate TLS URL.
     wss_url: String,
+    /// Replaces `api_url` if the page was loaded over TLS. Empty if there is no separate TLS URL.
     https_api_url: String,
+    /// Whether users need a token to log in.
     wants_token: bool,
+    /// Whether the HTTP API needs the manager token.
     wants_manager_token: bool,
 }
 
 fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
     let https_api = (api_url.is_none() && endpoints.https).then_some(endpoints.http);
-    // All ports have one certificate, and the page's host is a name in it.
+    // All ports share one certificate, so it is valid for the host that the page was loaded from.
     let secure_url = |scheme, bound: SocketAddr| format!("{scheme}://{PAGE_HOST}:{}", bound.port());
     let settings = PageSettings {
-        // What `/route` only guesses is wrong behind a tunnel or in a container, where the page's own host is right.
+        // Without a configured external address, `/route` guesses one. The guess is wrong behind a tunnel or in a
+        // container, so use the page's own host instead.
         ws_url: endpoints
             .websocket
             .map_or_else(|| endpoints.advertised.ws_addr.clone(), |bound| browser_url("ws", bound)),
@@ -131,12 +143,15 @@ fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
     let sources: Vec<String> = urls.into_iter().filter_map(|url| csp_source(url)).collect();
     PAGE.router(&format!("'self' {}", sources.join(" ")))
         .route("/settings.json", get(move || async move { Json(settings) }))
-        // Where the reference has its page.
+        // Upstream serves its page at this path.
         .route("/chatdemo", get(|| async { Redirect::temporary("./") }))
         .route("/chatdemo/", get(|| async { Redirect::temporary("../") }))
 }
 
-/// How a browser reaches a port of this node. To one on another machine, 127.0.0.1 would be somebody else.
+/// Returns the URL at which a browser reaches a port of this node.
+///
+/// Wildcard addresses and 127.0.0.1 become [`PAGE_HOST`], because a browser on another host would otherwise connect to
+/// its own host.
 fn browser_url(scheme: &str, bound: SocketAddr) -> String {
     if bound.ip().is_unspecified() || bound.ip() == Ipv4Addr::LOCALHOST {
         format!("{scheme}://{PAGE_HOST}:{}", bound.port())
@@ -145,7 +160,10 @@ fn browser_url(scheme: &str, bound: SocketAddr) -> String {
     }
 }
 
-/// What a content security policy has to allow for a URL. It cannot name the page's host with another port, nor an address of IPv6.
+/// Returns the Content Security Policy source that allows connections to `url`, or `None` if the URL is invalid.
+///
+/// A policy cannot express an IPv6 address or the page's host with another port, so the host becomes `*` in these
+/// cases.
 fn csp_source(url: &str) -> Option<String> {
     let url = url.replace(PAGE_HOST, "[::]");
     let (scheme, rest) = url.split_once("://")?;

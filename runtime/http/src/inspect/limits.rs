@@ -1,19 +1,22 @@
-//! How much an operator's look at the store may cost.
+//! Limits on the cost of inspection requests.
 
 use std::time::Duration;
 
-/// Entries of a page when the caller gives no limit, and at most.
+/// The number of entries per page if the request has no limit.
 pub const PAGE_SIZE_DEFAULT: usize = 100;
+/// The maximum number of entries per page.
 pub const PAGE_SIZE_MAX: usize = 500;
-/// Names that are passed over for one page before it ends early.
+/// The maximum number of channels or users scanned for one page. At this limit, the page ends early.
 pub const SCANNED_KEYS_MAX: usize = 10_000;
-/// Channels of one node in which a message is looked for. No index leads from a `client_msg_no` to its channel.
+/// The maximum number of channels that one node searches for a message. The search must scan channels, because no index
+/// maps a `client_msg_no` to its channel.
 pub const SEARCHED_CHANNELS_MAX: usize = 200_000;
-/// Messages that one node finds under one `client_msg_no`.
+/// The maximum number of messages that one node returns for one `client_msg_no`.
 pub const MATCHES_MAX: usize = 50;
-/// Bytes of a text that becomes part of a key; more than any id has.
+/// The maximum length, in bytes, of a request parameter that becomes part of a storage key. It is larger than any valid
+/// ID.
 pub const PARAM_BYTES_MAX: usize = 1_024;
-/// Threads that read at once.
+/// The maximum number of threads that read the store concurrently.
 pub const READER_THREADS: usize = 2;
-/// For one of them, or for a shard's report.
+/// The timeout for getting a reader thread, and for a shard's slot report.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(5);

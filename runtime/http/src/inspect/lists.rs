@@ -1,5 +1,7 @@
-//! All channels and all people, page by page. Each slot keeps its names in the same order, so a page is a merge of their tables, and
-//! costs the same however many names there are.
+//! Paginated lists of all channels and all users.
+//!
+//! Every slot stores its keys in the same order, so a page is built by merging the slots' tables. The cost of a page
+//! does not depend on the total number of keys.
 
 use super::limits::SCANNED_KEYS_MAX;
 use super::{ReadResult, get_row, scan_rows, user};
@@ -13,16 +15,19 @@ use wukong_api::store::lists::{ChannelRecord, ListKind};
 use wukong_api::store::rows::{Assignment, ChannelHead};
 use wukong_api::store::{Family, Snapshot};
 
-/// A channel or a user, in the order of keys: shorter ids first, so `u9` stands before `u10`.
+/// Identifies a channel or a user. Sorts like the storage keys: shorter IDs come first, so `u9` is before `u10`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntityKey {
+    /// The length of `id` in bytes. This field must be first, because the derived ordering depends on it.
     length: usize,
+    /// The channel ID or uid.
     pub id: String,
-    /// The type of a channel. A user has the highest, and so stands for all rows under the uid.
+    /// The channel type, or `u8::MAX` for a user. A user's key therefore sorts after all rows that start with the uid.
     pub kind: u8,
 }
 
 impl EntityKey {
+    /// Creates the key of a channel, or of a user if `kind` is `u8::MAX`.
     #[must_use]
     pub fn new(id: &str, kind: u8) -> Self {
         Self { length: id.len(), id: id.to_owned(), kind }
@@ -33,24 +38,32 @@ impl EntityKey {
     }
 }
 
-/// Which page is wanted.
+/// Selects one page of a list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListQuery {
+    /// Only IDs that start with this prefix are listed. An empty prefix matches all IDs.
     pub prefix: String,
+    /// The page starts after this key. `None` selects the first page.
     pub after: Option<EntityKey>,
+    /// The maximum number of entries.
     pub limit: usize,
 }
 
-/// Entries as the API shows them, by name.
+/// One page of channels or users.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ListPage {
+    /// The key and API JSON of each entry, in key order.
     pub entries: Vec<(EntityKey, Value)>,
-    /// Nothing behind this one was looked at. `None`: that was all.
+    /// The last key that was scanned, to pass as [`ListQuery::after`] for the next page. `None` if this is the last
+    /// page.
     pub next: Option<EntityKey>,
 }
 
 impl ListPage {
-    /// One page from those of several nodes. It ends where the first of them does, or names would be left out.
+    /// Merges the pages of several nodes into one page of at most `limit` entries.
+    ///
+    /// The result ends at the smallest `next` key of the input pages. Continuing beyond it would skip keys that one
+    /// node has not scanned yet.
     #[must_use]
     pub fn merge(pages: Vec<Self>, limit: usize) -> Self {
         let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
@@ -65,20 +78,21 @@ impl ListPage {
     }
 }
 
-/// Channels that have a record or a log.
+/// Lists the channels that have a record or a log.
 pub fn list_channels(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> ReadResult<ListPage> {
     scan_page(store, slots, [table::ASSIGNMENT, table::RECORD], query, |slot, entity| {
         describe_channel(store, slot, &entity.channel_key())
     })
 }
 
-/// People who have a registered device or a channel.
+/// Lists the users who have a registered device or a channel membership.
 pub fn list_users(store: &dyn Snapshot, slots: &[SlotId], query: &ListQuery) -> ReadResult<ListPage> {
     scan_page(store, slots, [table::DEVICE, table::MEMBERSHIP], query, |slot, entity| {
         Ok(Some(json!({"uid": entity.id, "devices": user::read_devices(store, slot, &entity.id)?})))
     })
 }
 
+/// Builds a page by merging the keys of `tables` across all `slots`. Skips keys for which `load_entry` returns `None`.
 fn scan_page(
     store: &dyn Snapshot,
     slots: &[SlotId],
@@ -103,7 +117,9 @@ fn scan_page(
     Ok(page)
 }
 
-/// The first name of a table behind `after` that begins with `prefix`. Those of each length lie together: two seeks for each at most.
+/// Returns the first key in a table that is after `after` and whose ID starts with `prefix`.
+///
+/// Matching IDs of the same length are adjacent, so this needs at most two seeks per ID length.
 fn first_after(
     store: &dyn Snapshot,
     slot: SlotId,
@@ -131,23 +147,24 @@ fn first_after(
     Ok(None)
 }
 
-/// The id that a key begins with, and the byte behind it.
+/// Returns the ID at the start of a row key, and the byte that follows the ID.
 fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
     let (length, rest) = key.get(3..)?.split_first_chunk()?;
     let (id, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
     Some((std::str::from_utf8(id).ok()?, *rest.first()?))
 }
 
+/// Returns the API JSON of a channel, or `None` if the key does not belong to an existing channel.
 fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<Value>> {
     let has_log = get_row::<Assignment>(store, Family::Meta, &keys::assignment(slot, key))?.is_some_and(|a| !a.deleted);
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, key))?;
-    // A record of that type holds the lists of a person, who is no channel.
+    // A record of type `PERSON` holds a user's lists and does not represent a channel.
     if !has_log && (record.is_none() || key.kind == channel_type::PERSON) {
         return Ok(None);
     }
     let mut last_seq = 0;
     if has_log && let Some(head) = get_row::<ChannelHead>(store, Family::Raft, &keys::head(slot, key))? {
-        // The head of a busy channel lags behind its log.
+        // The head row of an active channel lags behind its log, so look for a later entry in the log.
         last_seq = head.end.index;
         let [from, to] = [last_seq, u64::MAX].map(|seq| keys::log(slot, head.channel_no, seq));
         store.scan(Family::Log, &from, &to, true, &mut |row_key, _| {

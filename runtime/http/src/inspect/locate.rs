@@ -1,4 +1,4 @@
-//! In which channel a message lies, for somebody who has only its id or its `client_msg_no`.
+//! Finds the channel that contains a message, given only the message ID or the `client_msg_no`.
 
 use super::limits::{MATCHES_MAX, SEARCHED_CHANNELS_MAX};
 use super::{ReadResult, decode, get_row, scan_rows};
@@ -11,27 +11,32 @@ use wukong_api::store::retention::Deletions;
 use wukong_api::store::rows::{ChannelHead, DedupRow, MessageLocation};
 use wukong_api::store::{Family, Snapshot};
 
-/// What is known of a message.
+/// Identifies the message to search for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum MessageQuery {
+    /// The message ID that the server assigned.
     Id(i64),
+    /// The `client_msg_no` that the sender chose. Several messages can have the same one.
     ClientMsgNo(String),
 }
 
-/// Where such messages lie, as the API shows it.
+/// The result of a message search on one node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LocateResult {
+    /// The channel, seq and ID of each matching message, as API JSON.
     pub items: Vec<Value>,
-    /// No limit ended the search.
+    /// `false` if the search stopped at a limit, so that matches may be missing.
     pub complete: bool,
 }
 
 struct MessageSearch<'a> {
     store: &'a dyn Snapshot,
     result: LocateResult,
+    /// The number of channels that may still be searched.
     channels_left: usize,
 }
 
+/// Searches `slots` for messages that match `query` and are not deleted.
 pub fn locate(store: &dyn Snapshot, slots: &[SlotId], query: &MessageQuery) -> ReadResult<LocateResult> {
     let mut search = MessageSearch {
         store,
@@ -63,7 +68,10 @@ pub fn locate(store: &dyn Snapshot, slots: &[SlotId], query: &MessageQuery) -> R
 }
 
 impl MessageSearch<'_> {
-    /// Asks `hits` for seqs and message ids in each channel of a slot. Only the heads know which number belongs to which channel.
+    /// Calls `find_in_channel` for each channel of a slot and adds the `(seq, message ID)` pairs that it returns to the
+    /// result.
+    ///
+    /// This scans the head rows, because only they map a channel number to its channel.
     fn search_slot(
         &mut self,
         slot: SlotId,
@@ -78,7 +86,7 @@ impl MessageSearch<'_> {
             self.channels_left -= 1;
             let head: ChannelHead = decode(&head)?;
             for (seq, id) in find_in_channel(head.channel_no)? {
-                // The rows of a deleted message stay until it is pruned.
+                // The rows of a deleted message remain until it is pruned.
                 let deleted = get_row::<Deletions>(self.store, Family::Meta, &keys::deletions(slot, head.generation))?;
                 if deleted.is_some_and(|deleted| deleted.seqs.contains(seq)) {
                     continue;

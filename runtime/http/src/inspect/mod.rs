@@ -1,7 +1,7 @@
-//! What operators ask about the whole store: which channels and people there are, and where a message lies.
+//! Read-only queries for operators: lists channels and users, and locates messages.
 //!
-//! The answers are read from the database beside the shards, so that a long search keeps no message waiting. The price is that they may
-//! be a second old: what a slot has applied is written lazily.
+//! The queries read the database directly instead of going through the shards, so a long search does not delay
+//! messages. Results may be up to about a second old, because slots write their applied state lazily.
 
 pub mod limits;
 mod lists;
@@ -25,24 +25,34 @@ use wukong_api::store::{Family, Snapshot};
 use wukong_net::inbox::{Control, Inbox};
 use wukong_storage::Storage;
 
-/// What a node is asked about some of its slots. No text in it is longer than [`limits::TEXT_MAX`].
+/// A query about some of a node's slots. No string in it is longer than [`limits::PARAM_BYTES_MAX`] bytes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum InspectRequest {
-    /// Answer: [`Page`].
+    /// Lists channels. The response is a [`ListPage`].
     Channels(ListQuery),
-    /// Answer: [`Page`].
+    /// Lists users. The response is a [`ListPage`].
     Users(ListQuery),
-    /// Answer: [`LocateResult`].
+    /// Locates a message. The response is a [`LocateResult`].
     Message(MessageQuery),
-    /// The registered devices of this uid.
+    /// Lists the registered devices of the user with this uid.
     Devices(String),
-    /// A user's row for a channel, in the user's slot.
-    Position { uid: String, channel: EntityKey },
-    /// On which of a channel's lists a user is, in the channel's slot.
-    Lists { uid: String, channel: EntityKey },
+    /// Reads a user's membership row for a channel, which holds the read position. The row is in the user's slot.
+    Position {
+        /// The user.
+        uid: String,
+        /// The channel.
+        channel: EntityKey,
+    },
+    /// Checks whether a user is on a channel's member, deny and allow lists. The lists are in the channel's slot.
+    Lists {
+        /// The user to look for.
+        uid: String,
+        /// The channel that has the lists.
+        channel: EntityKey,
+    },
 }
 
-/// Answers inspections at one node.
+/// Executes [`InspectRequest`]s on one node.
 pub struct Inspector {
     storage: Arc<Storage>,
     inboxes: Vec<Arc<Inbox>>,
@@ -50,30 +60,33 @@ pub struct Inspector {
 }
 
 impl Inspector {
+    /// Creates an inspector for a node. `inboxes` holds the inbox of each local shard.
     #[must_use]
     pub fn new(storage: Arc<Storage>, inboxes: Vec<Arc<Inbox>>) -> Self {
         Self { storage, inboxes, reader_permits: Arc::new(Semaphore::new(limits::READER_THREADS)) }
     }
 
+    /// Executes `request` for `slots` on a blocking thread and returns the result as JSON.
+    ///
     /// # Errors
-    /// Others keep all readers busy, or the store cannot be read.
+    /// Returns [`Refusal::Busy`] if no reader thread becomes free in time, and [`Refusal::Store`] if the read fails.
     pub async fn handle(&self, slots: Vec<SlotId>, request: InspectRequest) -> Result<Value, Refusal> {
         let permit = timeout(limits::WAIT_TIMEOUT, self.reader_permits.clone().acquire_owned())
             .await
             .map_err(|_| Refusal::Busy)?;
         let storage = self.storage.clone();
         let task = tokio::task::spawn_blocking(move || {
-            // Held here, since the reading goes on when the caller has left.
+            // The task holds the permit, because the read continues even if the caller is cancelled.
             let _permit = permit;
             storage.inspect(|store| execute(store, &slots, &request))
         });
         task.await.map_err(|_| Refusal::Busy)?.map_err(Refusal::Store)
     }
 
-    /// The slots that this node leads.
+    /// Returns a report for each slot that this node leads.
     ///
     /// # Errors
-    /// A shard does not answer.
+    /// Returns [`Refusal::Busy`] if a shard does not respond in time.
     pub async fn slot_reports(&self) -> Result<Vec<SlotReport>, Refusal> {
         let mut all_reports = Vec::new();
         for inbox in &self.inboxes {
@@ -108,7 +121,7 @@ fn get_row<T: RowFormat>(store: &dyn Snapshot, family: Family, key: &[u8]) -> Re
     store.get(family, key)?.as_ref().map(decode).transpose()
 }
 
-/// The first rows of a range.
+/// Returns up to `limit` rows from the start of a key range.
 fn scan_rows(
     store: &dyn Snapshot,
     family: Family,

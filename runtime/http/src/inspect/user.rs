@@ -1,4 +1,4 @@
-//! What is stored about one person, as the API shows it.
+//! Reads the stored data of one user and converts it to API JSON.
 
 use super::{ReadResult, decode, get_row, scan_rows};
 use serde_json::{Value, json};
@@ -7,7 +7,8 @@ use wukong_api::store::lists::{ChannelRecord, ListEntryRow, ListKind};
 use wukong_api::store::rows::{Device, Membership};
 use wukong_api::store::{Family, Snapshot, keys};
 
-/// No part of a token leaves this function.
+/// Returns the user's registered devices. The result shows whether a device has a token, but never any part of the
+/// token.
 pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult<Value> {
     let device_rows = scan_rows(store, Family::Meta, keys::devices_range(slot, uid), 1 << u8::BITS)?;
     let entries = device_rows.iter().map(|(key, value)| {
@@ -17,12 +18,13 @@ pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult
     entries.collect()
 }
 
-/// Null for somebody who was never in the channel.
+/// Returns the user's membership state and read position in a channel, or `null` if the user was never in the channel.
 pub fn read_position(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
     let membership = get_row::<Membership>(store, Family::Meta, &keys::membership(slot, uid, channel))?;
     Ok(membership.map_or(Value::Null, |m| json!({"live": m.live, "read_seq": m.read_seq, "deleted_to": m.deleted_to})))
 }
 
+/// Returns whether the user is on the channel's member, deny and allow lists.
 pub fn read_list_entries(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, channel))?.unwrap_or_default();
     let get_entry = |list| {

@@ -1,4 +1,7 @@
-//! Whether all is well, in one sentence. Each problem also has a code and a number, from which a page makes it in another language.
+//! Derives the health of a node or cluster from its metrics, for `/stats`.
+//!
+//! Each problem has an English message that says what is wrong and what to do. It also has a code and a count, from
+//! which the console builds the message in other languages.
 
 use super::limits::SLOW_P99_MS;
 use super::sample::{Sample, quantile};
@@ -6,69 +9,105 @@ use crate::metrics::{MetricName, NodeMetrics};
 use serde::{Deserialize, Serialize};
 use wukong_proto::ReasonCode;
 
-/// The kinds of problems, the worst first.
+/// The kind of a health problem. Variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthCode {
+    /// The node is starting, is shutting down, or cannot reach a majority of the cluster.
     NotServing,
+    /// Free disk space is below `storage.reserve`, so the node rejects messages.
     DiskFull,
+    /// The node did not respond to the node that handles the request.
     NodeUnreachable,
+    /// Some slots have no leader. The count is the number of these slots.
     SlotsLeaderless,
+    /// A shard did not report its metrics within one second.
     ShardStuck,
+    /// The node has detected data corruption since it started.
     DataCorrupt,
+    /// RocksDB has stopped writes because the disk cannot keep up.
     WritesStalled,
+    /// Messages recently failed with `SystemError`. The count is the number of these messages.
     SendsFailing,
+    /// The circuit breaker of an interceptor is open. The count is the number of such interceptors.
     InterceptorFailing,
+    /// The last call to a hook receiver failed. The count is the number of events pending for all receivers.
     HookFailing,
+    /// Free disk space is below twice `storage.reserve`. The count is the free space in MiB.
     DiskLow,
+    /// The recent P99 SENDACK latency is above one second. The count is that latency in milliseconds.
     Slow,
+    /// There is no problem.
     Ok,
 }
 
 impl HealthCode {
-    fn message(self, node: u64, count: u64) -> String {
-        let description = match self {
-            Self::NotServing => "does not serve",
-            Self::DiskFull => "refuses messages because its disk is nearly full: free some space",
-            Self::NodeUnreachable => "cannot be reached",
-            Self::SlotsLeaderless => &format!("knows no leader for {count} of the slots, whose messages wait"),
-            Self::ShardStuck => "has a shard that did not answer within a second",
-            Self::DataCorrupt => "has met damaged data on its disk: its log says what to do",
-            Self::WritesStalled => "holds writes back because its disk does not keep up",
-            Self::SendsFailing => &format!("has answered {count} of the latest messages with SystemError"),
-            Self::InterceptorFailing => &format!("gets no answers from {count} of those who check messages and logins"),
-            Self::HookFailing => &format!("fails to tell a back end, and owes {count}: `wukongim hooks` says why"),
-            Self::DiskLow => &format!("has only {count} MiB free on its disk, and will soon refuse messages"),
-            Self::Slow => &format!("takes about {count} ms or more to answer one message in a hundred"),
-            Self::Ok => return "All is well.".to_owned(),
+    /// Returns the message for operators: the problem, its `reason` if there is one, and the remedy.
+    fn message(self, node: u64, count: u64, reason: Option<&str>) -> String {
+        let counted = |noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let (problem, remedy): (String, &str) = match self {
+            Self::NotServing => ("not ready to serve requests".into(), "If this persists, check its log."),
+            Self::DiskFull => ("the disk is nearly full and messages are rejected".into(), "Free some disk space."),
+            Self::NodeUnreachable => {
+                ("unreachable".into(), "Check that it is running and that other nodes can reach it.")
+            }
+            Self::SlotsLeaderless => (
+                format!("no known leader for {}, so some messages are delayed", counted("slot")),
+                "Run `wukongim cluster status`.",
+            ),
+            Self::ShardStuck => ("a shard did not respond within one second".into(), "Check the CPU load and the log."),
+            Self::DataCorrupt => ("data corruption detected on disk".into(), "Follow the instructions in its log."),
+            Self::WritesStalled => {
+                ("writes are stalled because the disk cannot keep up".into(), "Reduce the load or use a faster disk.")
+            }
+            Self::SendsFailing => {
+                (format!("{} recently failed with SystemError", counted("message")), "Check its log for the cause.")
+            }
+            Self::InterceptorFailing => {
+                (format!("no response from {}", counted("interceptor")), "Run `wukongim hooks status`.")
+            }
+            Self::HookFailing => {
+                (format!("hook delivery is failing, {} pending", counted("event")), "Run `wukongim hooks status`.")
+            }
+            Self::DiskLow => (
+                format!("only {count} MiB of disk space left, so messages will soon be rejected"),
+                "Free some disk space.",
+            ),
+            Self::Slow => {
+                (format!("high latency, SENDACK P99 is about {count} ms"), "Check the CPU, disk and network load.")
+            }
+            Self::Ok => return "The server is healthy.".to_owned(),
         };
-        format!("Node {node} {description}.")
+        let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        format!("Node {node}: {problem}{reason}. {remedy}")
     }
 }
 
-/// Something that is wrong at one node.
+/// A health problem on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthProblem {
     code: HealthCode,
     node_id: u64,
-    /// The number in its sentence, else 0.
+    /// The number in the message, or 0 if the message has none. [`HealthCode`] documents its meaning.
     count: u64,
     message: String,
 }
 
 impl HealthProblem {
-    /// With its sentence.
+    /// Creates a problem and formats its message. [`HealthCode`] documents the meaning of `count`; pass 0 for codes
+    /// that have none.
     #[must_use]
     pub fn new(code: HealthCode, node_id: u64, count: u64) -> Self {
-        Self { code, node_id, count, message: code.message(node_id, count) }
+        Self { code, node_id, count, message: code.message(node_id, count, None) }
     }
 
     fn with_reason(self, reason: &str) -> Self {
-        Self { message: format!("{} ({reason}).", self.message.trim_end_matches('.')), ..self }
+        Self { message: self.code.message(self.node_id, self.count, Some(reason)), ..self }
     }
 }
 
-/// Those that a node sees in its own figures. `trouble`: why it does not serve.
+/// Returns the problems that a node detects in its own metrics. `not_ready_reason` is `None` if the node is ready to
+/// serve requests.
 pub(super) fn detect_problems(
     node: u64,
     node_metrics: &NodeMetrics,
@@ -92,7 +131,8 @@ pub(super) fn detect_problems(
             recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied()),
         ),
         (HealthCode::InterceptorFailing, nonzero(MetricName::InterceptorBreakerOpen)),
-        // A feed whose last call failed and that owes nothing may never call again.
+        // A failing feed without pending events is not reported, because it may never make another call that clears the
+        // failure.
         (HealthCode::HookFailing, nonzero(MetricName::FeedFailing).and(nonzero(MetricName::FeedWaiting))),
         (
             HealthCode::DiskLow,
@@ -110,9 +150,10 @@ pub(super) fn detect_problems(
         .collect()
 }
 
-/// Of a node or a cluster. Code and sentence are those of the worst problem.
+/// The overall health of a node or cluster. Its code and message are those of the most severe problem.
 #[derive(Clone, Debug, Serialize)]
 pub struct Health {
+    /// `"ok"`, `"degraded"` or `"down"`.
     state: &'static str,
     code: HealthCode,
     message: String,
@@ -120,7 +161,8 @@ pub struct Health {
 }
 
 impl Health {
-    /// Of so many nodes. They are down when no majority of them takes messages.
+    /// Combines the problems of `node_count` nodes. The state is `down` unless a majority of the nodes accepts
+    /// messages.
     #[must_use]
     pub fn new(node_count: usize, mut problems: Vec<HealthProblem>) -> Self {
         problems.sort_by_key(|problem| (problem.code, problem.node_id));

@@ -1,7 +1,7 @@
-//! The server's own history: one file of a fixed size, in which the time of a point says where it lies.
+//! The node's metric history: a fixed-size ring file in which the start time of a sample determines its offset.
 //!
-//! A place holds `u32 crc32 | postcard(format, start, interval, point) | zeros`. Nothing is synced and nothing is cleared: a place that
-//! is torn, empty or of another time reads as a gap.
+//! Each record is `u32 crc32 | postcard(format, start, interval, sample) | zeros`. Records are never synced or cleared.
+//! A record that is torn, empty or left over from another time is read as a gap.
 
 use super::limits::{HISTORY_SAMPLES, RANGE_STEPS_MAX, SAMPLE_BYTES, SAMPLE_REASONS_MAX};
 use super::sample::{Sample, sort_by_frequency};
@@ -15,14 +15,18 @@ use std::path::{Path, PathBuf};
 const FORMAT: u8 = 1;
 const FILE_BYTES: u64 = HISTORY_SAMPLES * SAMPLE_BYTES as u64;
 
-/// Steps of equal length, in seconds since 1970.
+/// A time range that is divided into steps of equal length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeRange {
+    /// The start of the first step, in Unix seconds.
     pub from: u64,
+    /// The length of each step in seconds.
     pub step: u64,
+    /// The number of steps.
     pub steps: u64,
 }
 
+/// The file `history` in the data directory.
 pub(super) struct HistoryFile {
     path: PathBuf,
     interval: NonZeroU64,
@@ -33,13 +37,15 @@ impl HistoryFile {
         Self { path: data_dir.join("history"), interval }
     }
 
-    /// In seconds.
+    /// Returns the sampling interval in seconds.
     pub const fn interval(&self) -> u64 {
         self.interval.get()
     }
 
-    /// It ends with the step of the last interval that is over. Steps begin at multiples of their length, so a chart that is drawn
-    /// again keeps its shape.
+    /// Returns a range that covers about the last `seconds` seconds in at most `steps` steps.
+    ///
+    /// The last step contains the most recent completed interval. Steps start at multiples of their length, so that a
+    /// chart keeps its shape when it is refreshed.
     pub fn range(&self, now: u64, seconds: u64, steps: u64) -> TimeRange {
         let intervals = seconds.div_ceil(self.interval()).clamp(1, HISTORY_SAMPLES);
         let intervals_per_step = intervals.div_ceil(steps.clamp(1, RANGE_STEPS_MAX));
@@ -52,7 +58,7 @@ impl HistoryFile {
         start / self.interval % HISTORY_SAMPLES * SAMPLE_BYTES as u64
     }
 
-    /// Stores the point of the interval that began at `start`.
+    /// Writes the sample of the interval that began at `start`, in Unix seconds.
     pub fn write(&self, start: u64, mut sample: Sample) -> io::Result<()> {
         sample.refusal_reasons =
             sort_by_frequency(sample.refusal_reasons).into_iter().take(SAMPLE_REASONS_MAX).collect();
@@ -75,7 +81,8 @@ impl HistoryFile {
         is_valid.then(|| postcard::from_bytes(rest).ok())?
     }
 
-    /// One point for each step, made of those that began in it. The range may be that of a node with another interval.
+    /// Returns one entry per step of `range`: the merged samples that began in the step, or `None` if there are none.
+    /// The range may come from a node that uses another interval.
     pub fn read(&self, range: TimeRange) -> io::Result<Vec<Option<Sample>>> {
         let mut steps: Vec<Option<Sample>> = vec![None; range.steps.min(RANGE_STEPS_MAX) as usize];
         let file = match File::open(&self.path) {
@@ -83,7 +90,8 @@ impl HistoryFile {
             result => result?,
         };
         let end = range.from.saturating_add(range.step.saturating_mul(steps.len() as u64)).div_ceil(self.interval());
-        // The last step may reach into the future, by less than the file holds.
+        // Bound the number of reads. The factor 2 allows for the last step, which may extend into the future by less
+        // than the time span of the file.
         let first = range.from.div_ceil(self.interval()).max(end.saturating_sub(2 * HISTORY_SAMPLES));
         for start in (first..end).map(|index| index * self.interval()) {
             let Some(sample) = self.read_sample(&file, start) else { continue };

@@ -1,42 +1,44 @@
-//! Sizes, counts and times of monitoring.
+//! Limits, defaults and timeouts of monitoring.
 
 use std::time::Duration;
 
-/// Points of the history: a day of the usual interval.
+/// The number of samples in the history file. This is one day at the default interval of 10 seconds.
 pub const HISTORY_SAMPLES: u64 = 8_640;
-/// Bytes of a point on disk.
+/// The size of one sample on disk, in bytes.
 pub const SAMPLE_BYTES: usize = 512;
-/// Reasons of refusals that a point on disk tells apart: the most frequent ones.
+/// The maximum number of rejection reasons in a sample on disk. The most frequent reasons are kept.
 pub const SAMPLE_REASONS_MAX: usize = 24;
-/// With it the history holds 30 days.
+/// The maximum sampling interval. At this interval, the history covers 30 days.
 pub const HISTORY_INTERVAL_MAX: Duration = Duration::from_secs(300);
-/// Seconds of history in an answer, unless the caller says otherwise.
+/// The default length of a history query, in seconds.
 pub const RANGE_SECONDS_DEFAULT: u64 = 3_600;
-/// Its steps, likewise.
+/// The default number of steps in a history query.
 pub const RANGE_STEPS_DEFAULT: u64 = 360;
-/// The most that may be asked for.
+/// The maximum number of steps in a history query.
 pub const RANGE_STEPS_MAX: u64 = 1_440;
-/// Current rates and latencies are those of at least this long.
+/// The minimum time window over which current rates and latencies are calculated.
 pub const RATE_WINDOW: Duration = Duration::from_secs(30);
-/// How deep the data directory is searched for files that take space.
+/// The maximum directory depth when measuring the disk usage of the data directory.
 pub const DISK_USAGE_DEPTH_MAX: u8 = 3;
-/// A node is slow when one in a hundred SENDACKs takes more milliseconds.
+/// The P99 SENDACK latency, in milliseconds, above which a node is reported as slow.
 pub const SLOW_P99_MS: f64 = 1_000.0;
 
-/// Of all shards together. Another node must read it within the time of an enquiry.
+/// The maximum total size of the timelines of all shards, in bytes. A query from another node must be able to scan all
+/// of it within the node RPC timeout.
 pub const TIMELINE_BYTES_MAX: usize = 1 << 30;
-/// Steps of the trail in an answer, unless the caller says otherwise.
+/// The default number of steps that a timeline query returns.
 pub const TIMELINE_STEPS_DEFAULT: usize = 200;
-/// The most that may be asked for.
+/// The maximum number of steps that a timeline query returns.
 pub const TIMELINE_STEPS_MAX: usize = 2_000;
-/// Messages of one shard that a reader of the trail remembers, for the steps that have only an id.
+/// The maximum number of messages that a timeline reader caches per shard, to complete steps that record only a message
+/// ID.
 pub const MESSAGE_CACHE_MAX: usize = 16_384;
-/// For a turn at reading the trail or the history, and for a shard to hand out its trail.
+/// The timeout for waiting to start a timeline or history query, and for getting a timeline snapshot from a shard.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Between two looks for new steps of followed messages.
+/// The interval at which the tracer polls the timelines for new steps.
 pub const TRACE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Of one export.
+/// The timeout for one span export.
 pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of a collector's answer.
+/// The maximum size of a collector's response, in bytes.
 pub const EXPORT_RESPONSE_BYTES_MAX: usize = 64 * 1024;

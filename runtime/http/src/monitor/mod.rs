@@ -1,5 +1,7 @@
-//! What operators see of a node beyond its counters (docs/operations/monitoring.md): rates and latencies now and through the last day, its health,
-//! the trail of a message, and traces. Nothing here runs on a shard's thread.
+//! Built-in monitoring (docs/operations/monitoring.md): current and historical rates and latencies, health checks,
+//! message timelines and traces.
+//!
+//! None of this code runs on a shard's thread.
 
 mod health;
 mod history;
@@ -32,59 +34,70 @@ use wukong_net::inbox::Inbox;
 use wukong_util::clock::Clock;
 use wukong_util::sync::lock;
 
-/// What the operator chose.
+/// The operator's settings for monitoring.
 #[derive(Clone, Debug)]
 pub struct MonitorSettings {
-    /// Of all shards together.
+    /// The total size of the timelines of all shards, in bytes. 0 disables the timelines.
     pub timeline_bytes: usize,
-    /// Seconds between two points of the history.
+    /// The interval between history samples, in seconds.
     pub history_interval: NonZeroU64,
+    /// Selects the messages to trace.
     pub trace_filter: TraceFilter,
-    /// Without one, spans go to the log.
+    /// The OpenTelemetry collector that receives spans. If `None`, spans are written to the log.
     pub collector: Option<Address>,
+    /// The `service.name` resource attribute of exported spans.
     pub service_name: String,
 }
 
 /// The parts of a node's configuration that a [`Monitor`] needs.
 pub struct MonitorConfig<'a> {
+    /// The ID of this node.
     pub node_id: u64,
+    /// The data directory. The monitor stores the history file there and measures the directory's disk usage.
     pub data_dir: &'a Path,
-    /// Free disk space, in bytes, below which messages are refused.
+    /// The free disk space, in bytes, below which messages are rejected.
     pub reserve_bytes: u64,
+    /// The operator's settings.
     pub settings: &'a MonitorSettings,
-    /// The trace exporter trusts the same certificates as webhooks.
+    /// The webhook settings. The span exporter trusts the same certificates as webhooks.
     pub webhooks: &'a webhook::Settings,
 }
 
-/// How one node does now. It has no points while a shard does not answer.
+/// The current statistics and health problems of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StatsReport {
+    /// The activity in about the last [`limits::RATE_WINDOW`]. `None` if a shard did not respond.
     pub recent: Option<Sample>,
+    /// The activity since the node started. `None` if a shard did not respond.
     pub since_start: Option<Sample>,
+    /// The problems that the node detected. Empty if the node is healthy.
     pub problems: Vec<HealthProblem>,
 }
 
-/// See the module.
+/// The monitoring state of one node: metric history, health checks, timeline queries and tracing.
 pub struct Monitor {
+    /// Reads the timelines of this node's shards.
     pub timelines: TimelineReader,
+    /// Converts timeline steps to spans.
     pub tracer: Tracer,
     history: HistoryFile,
     clock: Clock,
     node_id: u64,
     data_dir: PathBuf,
     reserve_bytes: u64,
+    /// The last measured disk usage of the data directory, in bytes.
     data_bytes: Mutex<Option<u64>>,
-    /// What was counted up to each of the last points, oldest first; never empty.
+    /// The cumulative totals at each recent sampling time, oldest first. Never empty.
     totals: Mutex<VecDeque<Sample>>,
-    /// One question at a time goes through the history or the trail, so questions take one processor at most.
+    /// Allows one history or timeline query at a time, so that queries use at most one CPU.
     query_permit: Arc<Semaphore>,
 }
 
 impl Monitor {
-    /// `clock` is that of the shards.
+    /// Creates the monitor. `clock` must be the clock that the shards use.
     ///
     /// # Errors
-    /// Spans cannot be exported, with the remedy.
+    /// Fails if the span exporter cannot be created. The message says what to check.
     pub fn new(
         config: &MonitorConfig<'_>,
         inboxes: Vec<Arc<Inbox>>,
@@ -106,11 +119,12 @@ impl Monitor {
         })
     }
 
-    /// What it measures itself.
+    /// Returns the monitor's own metrics: the disk reserve, the disk usage and the span counters.
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
-        let reserve = Metric::gauge("wukongim_storage_reserve_bytes", "With less free space messages are refused.");
-        let data = Metric::gauge("wukongim_data_bytes", "Space that the data directory takes on its disk.");
+        let reserve =
+            Metric::gauge("wukongim_storage_reserve_bytes", "Free disk space below which messages are rejected.");
+        let data = Metric::gauge("wukongim_data_bytes", "Disk space used by the data directory.");
         let mut metrics = vec![reserve.with_value("", self.reserve_bytes as f64)];
         metrics.extend(lock(&self.data_bytes).map(|bytes| data.with_value("", bytes as f64)));
         metrics.extend(self.tracer.metrics());
@@ -121,7 +135,8 @@ impl Monitor {
         Sample::from_metrics(node_metrics, self.clock.now().mono.0 / 1_000_000)
     }
 
-    /// `trouble`: why the node does not serve.
+    /// Returns the current statistics and health problems of this node. `not_ready_reason` is `None` if the node is
+    /// ready to serve requests.
     #[must_use]
     pub fn report(&self, node_metrics: &NodeMetrics, not_ready_reason: Option<&str>) -> StatsReport {
         let since_start = self.sample_totals(node_metrics);
@@ -131,7 +146,7 @@ impl Monitor {
         StatsReport { recent, since_start, problems }
     }
 
-    /// Remembers a reading, and returns what happened since the one before.
+    /// Stores the current cumulative totals and returns the difference from the previous totals.
     fn record_totals(&self, current: Sample) -> Option<Sample> {
         let mut totals = lock(&self.totals);
         let sample = current.since(totals.back()?);
@@ -145,7 +160,10 @@ impl Monitor {
         Some(sample)
     }
 
-    /// Writes a point at the end of each interval, for ever. Intervals go by the calendar, so that those of all nodes match.
+    /// Writes a history sample at the end of each interval, until the runtime shuts down. `measure` collects the node's
+    /// metrics.
+    ///
+    /// Intervals are aligned to wall-clock time, so that they match on all nodes.
     pub async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
         let (interval, mut failed) = (self.history.interval(), false);
         loop {
@@ -156,7 +174,7 @@ impl Monitor {
             let start = unix_time().as_secs() / interval * interval;
             tokio::time::sleep(Duration::from_secs(start + interval).saturating_sub(unix_time())).await;
             if unix_time().as_secs() < start + interval {
-                // The clock was put back meanwhile.
+                // The wall clock was set back during the sleep.
                 continue;
             }
             let Some(sample) = self.sample_totals(&measure().await).and_then(|current| self.record_totals(current))
@@ -167,31 +185,33 @@ impl Monitor {
             let Ok(written) = spawn_blocking(move || monitor.history.write(start, sample)).await else { return };
             if let (false, Err(e)) = (std::mem::replace(&mut failed, written.is_err()), written) {
                 tracing::warn!(
-                    "charts will have a gap, since the file `history` in the data directory cannot be written: {e}"
+                    error = %e,
+                    "failed to write the file `history` in the data directory; charts will have a gap"
                 );
             }
         }
     }
 
-    /// The last so many seconds in about so many steps, as far as the history reaches and is that fine.
+    /// Returns a range that covers about the last `seconds` seconds in at most `steps` steps, limited by the length and
+    /// resolution of the history.
     #[must_use]
     pub fn history_range(&self, seconds: u64, steps: u64) -> TimeRange {
         self.history.range(unix_time().as_secs(), seconds, steps)
     }
 
-    /// A point for each step of the range in which something was measured.
+    /// Returns one sample per step of `range`, or `None` for a step without measurements.
     ///
     /// # Errors
-    /// The file cannot be read, or too many ask.
+    /// Fails if the history file cannot be read, or if too many queries are waiting.
     pub async fn read_history(self: &Arc<Self>, range: TimeRange) -> Result<Vec<Option<Sample>>, String> {
         let samples = self.run_query(move |monitor| monitor.history.read(range)).await?;
-        samples.map_err(|e| format!("the file `history` in the data directory cannot be read: {e}"))
+        samples.map_err(|e| format!("failed to read the file `history` in the data directory: {e}"))
     }
 
-    /// The steps of this node that are wanted.
+    /// Returns the timeline steps on this node that match `query`.
     ///
     /// # Errors
-    /// There is no trail, a shard does not answer, or too many ask.
+    /// Fails if the timeline is disabled, a shard does not respond, or too many queries are waiting.
     pub async fn query_timeline(self: &Arc<Self>, query: TimelineQuery) -> Result<TimelineResult, String> {
         let mut snapshots = Vec::new();
         for shard in 0..self.timelines.inboxes.len() {
@@ -200,28 +220,31 @@ impl Monitor {
         self.run_query(move |monitor| monitor.timelines.find(&snapshots, &query)).await
     }
 
+    /// Runs `query` on a blocking thread after earlier queries have finished.
     async fn run_query<T: Send + 'static>(
         self: &Arc<Self>,
         query: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, String> {
         let permit = tokio::time::timeout(limits::QUERY_TIMEOUT, self.query_permit.clone().acquire_owned()).await;
-        let (permit, monitor) = (permit.map_err(|_| "too many ask at once; try again")?, self.clone());
+        let (permit, monitor) =
+            (permit.map_err(|_| "too many concurrent monitoring queries; try again")?, self.clone());
         let task = spawn_blocking(move || {
-            // Held here, since the work goes on when its caller has gone.
+            // The task holds the permit, because the query continues even if the caller is cancelled.
             let _permit = permit;
             query(&monitor)
         });
-        task.await.map_err(|_| "the node is stopping".to_owned())
+        task.await.map_err(|_| "the node is shutting down".to_owned())
     }
 }
 
-/// Since 1970.
+/// Returns the wall-clock time since the Unix epoch.
 #[must_use]
 pub fn unix_time() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// As `du` counts it. Files come and go meanwhile.
+/// Returns the bytes allocated to the files under `dir`, like `du`. The result is approximate, because files are
+/// created and deleted during the scan.
 fn disk_usage(dir: &Path, depth: u8) -> Option<u64> {
     let entry_size = |entry: std::fs::DirEntry| match entry.metadata().ok()? {
         metadata if metadata.is_dir() => disk_usage(&entry.path(), depth.checked_sub(1)?),

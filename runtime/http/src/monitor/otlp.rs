@@ -1,5 +1,7 @@
-//! Spans for a collector of OpenTelemetry. They are made here and not by a layer of `tracing`, whose spans begin when they are made:
-//! these tell of times that are past.
+//! Exports timeline steps as spans to an OpenTelemetry collector, using OTLP over HTTP.
+//!
+//! The spans are built directly instead of through a `tracing` layer. A `tracing` span starts when it is created, but
+//! these spans describe past events.
 
 use super::limits::{EXPORT_RESPONSE_BYTES_MAX, EXPORT_TIMEOUT};
 use super::{TimelineRow, trace_id};
@@ -26,6 +28,7 @@ impl HttpClient for ExportClient {
     }
 }
 
+/// Sends spans to the collector configured in `trace.endpoint`.
 pub(super) struct Collector {
     exporter: SpanExporter,
     address: Address,
@@ -38,22 +41,29 @@ impl Collector {
             .with_http()
             .with_endpoint(sender.url())
             .with_http_client(ExportClient(sender))
-            // Between two tries it would put the thread to sleep, which is that of the HTTP API.
+            // The exporter sleeps between retries, which would block the HTTP API's thread.
             .with_retry_policy(RetryPolicy::disabled())
             .build()
-            .map_err(|e| format!("spans cannot be exported: {e}. Look at trace.endpoint and the variables OTEL_*."))?;
+            .map_err(|e| {
+                format!(
+                    "failed to create the span exporter: {e}. Check trace.endpoint and the OTEL_* \
+                environment variables."
+                )
+            })?;
         exporter.set_resource(&Resource::builder().with_service_name(service_name.to_owned()).build());
         Ok(Self { exporter, address })
     }
 
     pub async fn export(&self, rows: &[TimelineRow]) -> Result<(), String> {
         let result = self.exporter.export(rows.iter().map(to_span).collect()).await;
-        result.map_err(|e| format!("trace.endpoint {} does not take them: {e}", self.address))
+        result.map_err(|e| format!("failed to export spans to trace.endpoint {}: {e}", self.address))
     }
 }
 
-/// The span `sent` has the message id for its own, so every node knows the parent of its spans. These reach back to the SEND, where its
-/// time is known.
+/// Converts a timeline step to a span.
+///
+/// The `sent` step is the root span and uses the message ID as its span ID, so every node can derive the parent of its
+/// spans. The other spans start at the time of the SEND, if that is known.
 fn to_span(row: &TimelineRow) -> SpanData {
     let root = SpanId::from_bytes(row.message_idstr.parse::<i64>().unwrap_or(0).to_be_bytes());
     let is_root = row.step == "sent" && root != SpanId::INVALID;
@@ -80,6 +90,8 @@ fn to_span(row: &TimelineRow) -> SpanData {
     }
 }
 
+/// Converts a JSON field of a step to a span attribute. Skips empty fields and those that become the span's name or
+/// times.
 fn to_attribute((name, value): (&String, &Value)) -> Option<KeyValue> {
     let value: opentelemetry::Value = match value {
         _ if ["step", "at_ms", "at_us", "since_send_us"].contains(&name.as_str()) => return None,

@@ -1,5 +1,7 @@
-//! A stretch of time at one node. It holds counts and histograms, from which rates and percentiles are made last: an average of
-//! percentiles over times or nodes would be a figure that nobody measured.
+//! Samples of a node's activity during a time interval.
+//!
+//! A sample holds counts and histograms. Rates and percentiles are calculated only after samples are merged, because an
+//! average of percentiles across intervals or nodes is meaningless.
 
 use crate::metrics::{MetricName, NodeMetrics, ProcessStats, reason_name};
 use serde::{Deserialize, Serialize};
@@ -8,24 +10,26 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use wukong_api::histograms::{BOUNDS_US, Histogram};
 
-/// See the module. It is stored: raise `FORMAT` in `history.rs` with any change.
+/// The counters and histograms of one node during a time interval, and its gauges at the end of the interval.
+///
+/// Samples are stored on disk. Increase `FORMAT` in `history.rs` whenever this type changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// How long it lasted.
+    /// The length of the interval in milliseconds.
     pub duration_ms: u64,
     sends: u64,
     stored: u64,
     recvs: u64,
     refused: u64,
     cpu_ms: Option<u64>,
-    /// Refusals by reason code.
+    /// The number of rejected messages, by reason code.
     pub(super) refusal_reasons: BTreeMap<u8, u64>,
     pub(super) sendack: Histogram,
     recv: Histogram,
     gauges: Gauges,
 }
 
-/// As they stood at its end.
+/// The gauge values at the end of a sample's interval. A field is `None` if it was not measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Gauges {
     connections: Option<u64>,
@@ -37,12 +41,12 @@ struct Gauges {
 }
 
 impl Sample {
-    /// What is counted before there are shards.
+    /// Returns the initial totals, before the shards start. Only the CPU time is not zero.
     pub(super) fn at_start() -> Self {
         Self { cpu_ms: ProcessStats::read().cpu_time.map(|cpu_time| cpu_time.as_millis() as u64), ..Self::default() }
     }
 
-    /// From the start of the node until now, `ms` later. `None`: not all shards answered.
+    /// Returns the totals since the node started, `uptime_ms` ago. Returns `None` if a shard did not respond.
     pub(super) fn from_metrics(node_metrics: &NodeMetrics, uptime_ms: u64) -> Option<Self> {
         let histograms = node_metrics.histograms.clone()?;
         Some(Self {
@@ -66,7 +70,7 @@ impl Sample {
         })
     }
 
-    /// The part of it that lies behind `earlier`, which began with it.
+    /// Returns the difference between these totals and `earlier`. Both samples must have the same start time.
     pub(super) fn since(&self, earlier: &Self) -> Self {
         let earlier_count = |code| earlier.refusal_reasons.get(code).copied().unwrap_or(0);
         let reasons =
@@ -85,7 +89,7 @@ impl Sample {
         }
     }
 
-    /// It goes on with a later one.
+    /// Merges a later sample into this one: adds its counts and takes its gauges.
     pub(super) fn extend(&mut self, later: &Self) {
         self.duration_ms += later.duration_ms;
         self.sends += later.sends;
@@ -100,7 +104,8 @@ impl Sample {
     }
 }
 
-/// In milliseconds, interpolated within its bucket as Prometheus does. `None`: nothing was counted.
+/// Returns a quantile in milliseconds, interpolated linearly within its bucket as Prometheus does. Returns `None` if
+/// the histogram is empty.
 pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
     let mut rank = fraction * histogram.buckets.iter().sum::<u64>() as f64;
     let mut lower = 0.0;
@@ -114,7 +119,8 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
     None
 }
 
-/// The figures of some nodes together, from one point of each. What was not measured is null.
+/// Combines one sample per node into the rates, percentiles and gauges that `/stats` reports. A value that was not
+/// measured is `null`.
 #[must_use]
 pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
     let rounded = |value: Option<f64>| json!(value.map(|value| (value * 1e3).round() / 1e3));
@@ -151,14 +157,15 @@ pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
     fields.into_iter().map(|(name, value)| (name, if node_samples.is_empty() { Value::Null } else { value })).collect()
 }
 
-/// Reason codes with their counts, the most frequent first.
+/// Returns `(reason code, count)` pairs, the most frequent first.
 pub(super) fn sort_by_frequency(reasons: BTreeMap<u8, u64>) -> Vec<(u8, u64)> {
     let mut reasons = Vec::from_iter(reasons);
     reasons.sort_by_key(|(_, count)| Reverse(*count));
     reasons
 }
 
-/// The refusals of all these points, as routes show them.
+/// Returns the rejection counts of all `samples` as a JSON array of `{code, reason, count}` objects, the most frequent
+/// first.
 pub fn summarize_refusals<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Value {
     let mut total = Sample::default();
     samples.into_iter().for_each(|sample| total.extend(sample));
@@ -170,14 +177,14 @@ pub fn summarize_refusals<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> 
 pub(super) mod tests {
     use super::*;
 
-    /// So many SENDs, which all took the same time.
+    /// Returns a sample with `sends` SENDs that each took `us` microseconds.
     pub fn sample(duration_ms: u64, sends: u64, us: u32) -> Sample {
         let mut sample = Sample { duration_ms, sends, ..Sample::default() };
         (0..sends).for_each(|_| sample.sendack.record(us));
         sample
     }
 
-    /// More of everything than a node can count in an interval.
+    /// Returns a sample whose values are all larger than a real node can reach in one interval.
     pub fn huge_sample() -> Sample {
         let (n, bytes) = (u64::from(u32::MAX), Some(1 << 48));
         let histogram = Histogram { buckets: [n; BOUNDS_US.len() + 1], sum_us: u64::MAX };

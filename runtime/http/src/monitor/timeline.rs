@@ -1,4 +1,4 @@
-//! Reading the trails of a node's shards (`wukong_api::trail`).
+//! Queries the timelines that a node's shards record (`wukong_api::timeline`) and converts their steps to API JSON.
 
 use super::limits::{MESSAGE_CACHE_MAX, QUERY_TIMEOUT, TIMELINE_STEPS_MAX};
 use super::unix_time;
@@ -17,18 +17,21 @@ use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
 use wukong_util::clock::Clock;
 
-/// A question about a message, a person, or both. What is empty does not narrow it.
+/// Selects timeline steps by message, by user, or by both. Empty fields do not restrict the result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TimelineQuery {
+    /// The message ID that the server assigned.
     pub message_id: Option<i64>,
+    /// The `client_msg_no` that the sender chose.
     pub client_msg_no: String,
+    /// The user. If the query also selects a message, this only excludes the steps of other recipients.
     pub uid: String,
-    /// The newest so many steps.
+    /// The maximum number of steps to return. The newest steps are kept.
     pub limit: usize,
 }
 
 impl TimelineQuery {
-    /// Whether it names a message.
+    /// Returns `true` if the query has a message ID or a `client_msg_no`.
     #[must_use]
     pub const fn has_message(&self) -> bool {
         self.message_id.is_some() || !self.client_msg_no.is_empty()
@@ -48,37 +51,46 @@ impl TimelineQuery {
     }
 }
 
-/// A step as `/timeline` shows it.
+/// One timeline step, in the form that `/timeline` returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TimelineRow {
+    /// The kind of step, for example `sent`, `stored` or `pushed`.
     pub step: String,
+    /// The time of the step in Unix milliseconds.
     pub at_ms: u64,
+    /// The time of the step in Unix microseconds.
     pub at_us: u64,
+    /// The microseconds since the SEND, or `None` if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_send_us: Option<u32>,
+    /// The node that recorded the step.
     pub node_id: u64,
+    /// The index of the shard that recorded the step.
     pub shard: usize,
+    /// The message ID in decimal. Empty if the step has no message ID.
     pub message_idstr: String,
+    /// The message's `client_msg_no`. Empty if unknown or if the step is not about a message.
     pub client_msg_no: String,
+    /// The sender, recipient or connected user, depending on the kind of step. Empty if the step has no user.
     pub uid: String,
-    /// What only some kinds of steps have.
+    /// Additional fields that depend on the kind of step.
     #[serde(flatten)]
     pub details: Map<String, Value>,
 }
 
-/// Steps of a node, or of several.
+/// The result of a timeline query on one or more nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TimelineResult {
-    /// Oldest first.
+    /// The matching steps, oldest first.
     pub rows: Vec<TimelineRow>,
-    /// Older ones that matched, too.
+    /// The number of older matching steps that were omitted because of the limit.
     pub omitted: usize,
-    /// No step after this time was forgotten.
+    /// The time since which the timelines are complete, in Unix milliseconds. Earlier steps may have been overwritten.
     pub complete_since_ms: u64,
 }
 
 impl TimelineResult {
-    /// Keeps the newest `limit` steps of both.
+    /// Merges `other` into this result and keeps the newest `limit` steps.
     pub fn merge(&mut self, other: Self, limit: usize) {
         self.rows.extend(other.rows);
         self.rows.sort_by_key(|row| row.at_us);
@@ -89,8 +101,10 @@ impl TimelineResult {
     }
 }
 
-/// Number and user of the messages whose steps matched, by id. A shard has only the id at hand when it answers a SEND, or gets a RECVACK
-/// that it did not wait for; the step that has the names lies before it in the same trail.
+/// The `client_msg_no` and sender uid of the messages that matched so far, by message ID.
+///
+/// A shard has only the message ID when it sends a SENDACK or receives a RECVACK that it was not waiting for. The cache
+/// completes those steps from an earlier step in the same timeline.
 #[derive(Debug, Default)]
 pub(super) struct MessageCache(BTreeMap<i64, (Vec<u8>, Vec<u8>)>);
 
@@ -108,6 +122,7 @@ impl MessageCache {
         }
     }
 
+    /// Returns `step` with the missing `client_msg_no` and sender uid taken from the cache.
     fn fill_in<'a>(&'a self, step: TimelineStep<'a>) -> TimelineStep<'a> {
         let cached = || self.0.get(&step.message_id);
         let filled = match step.kind {
@@ -125,24 +140,25 @@ impl MessageCache {
     }
 }
 
-/// The trails of this node.
+/// Reads the timelines of this node's shards.
 pub struct TimelineReader {
     pub(super) node_id: u64,
     pub(super) inboxes: Vec<Arc<Inbox>>,
     pub(super) clock: Clock,
-    /// For the names of receivers.
+    /// Provides the names of hook receivers.
     pub(super) hub: Arc<Hub>,
 }
 
 impl TimelineReader {
+    /// Requests a snapshot of a shard's timeline, starting at the byte position `from`.
     pub(super) async fn request_snapshot(&self, shard: usize, from: u64) -> Result<TimelineSnapshot, &'static str> {
         let (reply_to, response) = oneshot::channel();
         self.inboxes[shard].push_control(Control::Timeline(from, reply_to));
         let result = tokio::time::timeout(QUERY_TIMEOUT, response).await.ok().and_then(Result::ok);
-        result.ok_or("a shard does not answer")?.ok_or("it keeps no trail, since timeline.size is 0")
+        result.ok_or("a shard did not respond in time")?.ok_or("the timeline is disabled because timeline.size is 0")
     }
 
-    /// `excerpts` are by shard.
+    /// Returns the newest steps in `snapshots` that match `query`. `snapshots` is indexed by shard.
     pub(super) fn find(&self, snapshots: &[TimelineSnapshot], query: &TimelineQuery) -> TimelineResult {
         let (mut result, limit) = (TimelineResult::default(), query.limit.min(TIMELINE_STEPS_MAX));
         for (shard, snapshot) in snapshots.iter().enumerate() {
@@ -154,7 +170,7 @@ impl TimelineReader {
         result
     }
 
-    /// The newest `limit` steps of one shard that match.
+    /// Returns the newest `limit` steps of one shard for which `matches` returns `true`.
     pub(super) fn read(
         &self,
         shard: usize,
@@ -166,7 +182,8 @@ impl TimelineReader {
         let (mut newest, mut omitted) = (VecDeque::new(), 0);
         for (at, step) in snapshot.steps() {
             if matches(&cache.fill_in(step)) {
-                // SENDs that got no id have nothing in common.
+                // An ID of 0 means that no ID was assigned. Such SENDs are unrelated, so they must not share a cache
+                // entry.
                 if step.message_id != 0 {
                     cache.insert(&step);
                 }
@@ -183,7 +200,10 @@ impl TimelineReader {
         TimelineResult { rows: rows.collect(), omitted, complete_since_ms: to_unix_us(snapshot.since).div_ceil(1_000) }
     }
 
-    /// The calendar time at which the shards' clock began. A thread that is put aside between reading the two gets too early a one.
+    /// Returns the Unix time, in microseconds, at which the shards' monotonic clock was 0.
+    ///
+    /// If the thread is preempted between reading the two clocks, the result is too early. This function therefore
+    /// measures twice and takes the later result.
     fn origin_us(&self) -> u64 {
         let measure = || (unix_time().as_micros() as u64).saturating_sub(self.clock.now().mono.0 / 1_000);
         measure().max(measure())
@@ -210,6 +230,7 @@ impl TimelineReader {
         }
     }
 
+    /// Returns the API name and the additional JSON fields of a kind of step.
     fn describe_step(&self, kind: StepKind<'_>) -> (&'static str, Value) {
         match kind {
             StepKind::Sent { channel_id, channel_type } => {

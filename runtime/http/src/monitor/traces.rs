@@ -1,5 +1,7 @@
-//! Traces: the steps of chosen messages become spans. They are read from the trail afterwards, so no shard does anything for them, and
-//! nodes need not tell each other: whether a message is followed, and the id of its trace, follow from its `client_msg_no`.
+//! Message tracing: converts the timeline steps of selected messages to spans.
+//!
+//! The steps are read from the timelines afterwards, so tracing adds no work to the shards. Nodes do not need to
+//! propagate a trace context, because the `client_msg_no` determines both whether a message is traced and its trace ID.
 
 use super::limits::{TIMELINE_STEPS_MAX, TRACE_POLL_INTERVAL};
 use super::otlp::Collector;
@@ -14,17 +16,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::task::spawn_blocking;
 use wukong_hooks::webhook;
 
-/// The messages that are traced.
+/// Selects the messages to trace, by their `client_msg_no`.
 #[derive(Clone, Debug, Default)]
 pub struct TraceFilter {
-    /// Those whose `client_msg_no` begins with one of these.
+    /// A message is traced if its `client_msg_no` starts with one of these prefixes.
     pub prefixes: Vec<String>,
-    /// And one in so many; 0: no others.
+    /// Additionally traces one in this many messages. 0 disables sampling.
     pub sample_one_in: u32,
 }
 
 impl TraceFilter {
-    /// Nothing is.
+    /// Returns `true` if the filter selects no messages.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.prefixes.is_empty() && self.sample_one_in == 0
@@ -37,17 +39,18 @@ impl TraceFilter {
     }
 }
 
-/// The first half of the SHA-256 of a `client_msg_no`.
+/// Returns the trace ID of a message: the first 16 bytes of the SHA-256 hash of its `client_msg_no`.
 #[must_use]
 pub fn trace_id(client_msg_no: &str) -> TraceId {
     let hash = Sha256::digest(client_msg_no);
     TraceId::from_bytes(std::array::from_fn(|index| hash[index]))
 }
 
-/// Makes spans of steps.
+/// Converts timeline steps to spans and sends them to a collector or to the log.
 pub struct Tracer {
     filter: TraceFilter,
     collector: Option<Collector>,
+    /// Whether the last export failed. Only the first of consecutive failures is logged.
     failing: AtomicBool,
     spans: AtomicU64,
     dropped: AtomicU64,
@@ -74,18 +77,22 @@ impl Tracer {
             ("wukongim_trace_spans", "Spans that were logged or exported.", &self.spans),
             (
                 "wukongim_trace_spans_dropped",
-                "Spans that were too many, or that the collector did not take.",
+                "Spans that were dropped because the batch limit was exceeded or the export failed.",
                 &self.dropped,
             ),
-            ("wukongim_trace_gaps", "Times that steps were overwritten before they were looked at.", &self.gaps),
+            (
+                "wukongim_trace_gaps",
+                "Number of times that timeline steps were overwritten before the tracer read them.",
+                &self.gaps,
+            ),
         ]
         .map(|(name, help, count)| Metric::counter(name, help).with_value("", count.load(Relaxed) as f64))
     }
 
-    /// Gives a span for each step to the collector, or else to the log. It is tried once.
+    /// Sends one span per step to the collector, or to the log if there is no collector. Does not retry.
     ///
     /// # Errors
-    /// The collector did not take them.
+    /// Fails if the export fails. The spans are then counted as dropped.
     pub async fn emit(&self, rows: Vec<TimelineRow>) -> Result<(), String> {
         let count = rows.len() as u64;
         let result = match &self.collector {
@@ -96,13 +103,13 @@ impl Tracer {
         let counter = if result.is_ok() { &self.spans } else { &self.dropped };
         counter.fetch_add(count, Relaxed);
         if let (false, Err(error)) = (self.failing.swap(result.is_err(), Relaxed), &result) {
-            tracing::warn!("spans are dropped: {error}");
+            tracing::warn!(%error, "dropping trace spans");
         }
         result
     }
 }
 
-/// What clients chose is quoted, so that it cannot forge a line.
+/// Writes a step to the log. Values that come from clients are quoted, so that they cannot forge log lines.
 fn log_span(row: &TimelineRow) {
     let TimelineRow { client_msg_no, message_idstr, node_id, shard, uid, at_us, since_send_us, .. } = row;
     let _message = tracing::info_span!("message", ?client_msg_no, id = %message_idstr).entered();
@@ -111,7 +118,9 @@ fn log_span(row: &TimelineRow) {
 }
 
 impl Monitor {
-    /// Begins to trace the followed messages, if there are any. One task serves all shards, so there is one export at a time.
+    /// Polls the timelines and emits spans for the selected messages. Returns immediately if the trace filter is empty.
+    ///
+    /// One task serves all shards, so only one export runs at a time.
     pub async fn run_tracer(self: Arc<Self>) {
         let mut cursors: Vec<(u64, MessageCache)> = self.timelines.inboxes.iter().map(|_| Default::default()).collect();
         while !self.tracer.filter.is_empty() {
@@ -133,7 +142,7 @@ impl Monitor {
                 let Ok((result, cache)) = task.await else { return };
                 *cache_slot = cache;
                 self.tracer.dropped.fetch_add(result.omitted as u64, Relaxed);
-                // A failure is counted and logged.
+                // `emit` already counts and logs failures.
                 let _ = self.tracer.emit(result.rows).await;
             }
         }

@@ -1,4 +1,6 @@
-//! A channel or a user with everything. A dry run walks the same way and counts, so after an erasure it is the proof that nothing is left.
+//! Erases a channel or a user with all related data.
+//!
+//! A dry run takes the same steps but only counts. Running it after an erasure therefore verifies that nothing is left.
 
 use super::{Retention, UNEXPECTED_RESPONSE};
 use serde::Serialize;
@@ -11,13 +13,16 @@ use wukong_proto::Text;
 
 const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 
-/// What went, or would go.
+/// The amount of data that an erasure deleted, or would delete in a dry run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct EraseStats {
+    /// The number of messages, including command messages.
     pub messages: u64,
-    /// Of lists of members, and of deny and allow lists.
+    /// The number of entries in member, deny and allow lists.
     pub list_entries: u64,
+    /// The number of the user's conversations. Always 0 when erasing a channel.
     pub conversations: u64,
+    /// The number of the user's devices. Always 0 when erasing a channel.
     pub devices: u64,
 }
 
@@ -26,7 +31,7 @@ impl Retention {
         if dry_run { Ok(()) } else { self.call_with_retries(request).await.map(drop) }
     }
 
-    /// Returns how many were on them.
+    /// Clears the member, deny and allow lists of a channel. Returns the number of entries that they had.
     async fn clear_lists(&self, channel: &ChannelKey, dry_run: bool) -> Result<u64, Refusal> {
         let ApiResponse::Channel(record) =
             self.call_with_retries(ApiRequest::ReadChannel { channel: channel.clone() }).await?
@@ -41,7 +46,8 @@ impl Retention {
         Ok(record.lists.iter().map(|list| list.count).sum())
     }
 
-    /// The members go first, so that they write no more.
+    /// Erases a channel's lists, messages and retention rule. Members are removed first, so that they cannot send new
+    /// messages during the erasure.
     pub(crate) async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<EraseStats, Refusal> {
         let list_entries = if kind::pair(key).is_some() { 0 } else { self.clear_lists(key, dry_run).await? };
         let command_channel = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
@@ -52,7 +58,8 @@ impl Retention {
         Ok(EraseStats { messages, list_entries, ..EraseStats::default() })
     }
 
-    /// Every channel is looked at: a user may have written where they never were a member.
+    /// Erases a user's devices, list entries, messages and conversations. Scans every channel, because a user may have
+    /// sent messages to a channel without ever being a member.
     pub(crate) async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
         channel::check_uid(uid).map_err(Refusal::invalid)?;
         self.apply_change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run)
@@ -65,7 +72,7 @@ impl Retention {
             stats.list_entries += self.remove_from_lists(slot, uid, dry_run).await?;
             stats.messages += self.delete_user_messages(slot, uid, dry_run).await?;
         }
-        // Last, because leaving a list writes a row of theirs.
+        // The user's own rows are erased last, because removing the user from a list writes one of these rows.
         let mut after = None;
         loop {
             let response =
@@ -81,6 +88,7 @@ impl Retention {
         }
     }
 
+    /// Removes a user from all lists in a slot. Returns the number of removed entries.
     async fn remove_from_lists(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         loop {
@@ -98,7 +106,10 @@ impl Retention {
         }
     }
 
-    /// All of the channels that are named after them, and their own of the others.
+    /// Deletes a user's messages in a slot and returns their number.
+    ///
+    /// A channel whose ID contains the uid, such as a person channel, loses all its messages. Other channels lose only
+    /// the messages that the user sent.
     async fn delete_user_messages(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         while let Some(channels) = self.next_channel_page(slot, &mut after).await? {

@@ -1,15 +1,16 @@
-//! Counts and times of retention.
+//! Limits and delays of retention and erasure.
 
 use std::time::Duration;
 
-/// A step that nobody can serve just now is tried so often, with this pause.
+/// The maximum number of attempts for a call that fails temporarily.
 pub const ATTEMPTS_MAX: u32 = 20;
+/// The delay between attempts.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// After each step a pass rests so many times as long as the step took, at most [`PAUSE`].
+/// After each deletion step, a pass sleeps for this multiple of the step's duration, but at most [`RETRY_DELAY`].
 pub const THROTTLE_FACTOR: u32 = 3;
-/// Shorter rests add up: timers know nothing finer.
+/// The minimum throttle delay. Shorter delays are accumulated, because they are below the timer resolution.
 pub const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(2);
-/// The first pass begins so long after the start at the latest.
+/// The maximum delay between startup and the first pass.
 pub const FIRST_PASS_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Deletions and erasures that run at once; further callers wait.
+/// The maximum number of concurrent deletions and erasures. Additional requests wait.
 pub const CONCURRENT_JOBS_MAX: usize = 32;

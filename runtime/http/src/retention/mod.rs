@@ -1,5 +1,8 @@
-//! Drives deletions to their end, step by step, and goes through all channels now and then to enforce their rules (docs/operations/retention.md).
-//! What goes is decided in the core. Nothing is kept here: work that a crash cut short begins again, and finds less to do.
+//! Runs deletions step by step, and periodically enforces the retention rules of all channels
+//! (docs/operations/retention.md).
+//!
+//! The core decides which messages to delete. This module persists no state: work that a crash interrupts starts again
+//! from the beginning and finds less to delete.
 
 mod erase;
 mod limits;
@@ -23,28 +26,34 @@ use wukong_proto::{ReasonCode, Text};
 use wukong_storage::{CompactionSummary, Storage};
 use wukong_util::sync::lock;
 
-const UNEXPECTED_RESPONSE: Refusal = Refusal::invalid("the core gave an answer of another call");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::invalid("internal error: unexpected response type from the shard");
 
-/// What the operator chose.
+/// The operator's settings for retention.
 #[derive(Clone, Copy, Debug)]
 pub struct RetentionOptions {
-    /// Between two passes.
+    /// The delay between two retention passes.
     pub interval: Duration,
-    /// For so long the rows of a deleted message stay.
+    /// How long the rows of a deleted message remain on disk before they are pruned.
     pub prune_delay: Duration,
 }
 
-/// What one pass through the channels did.
+/// The result of one retention pass over the channels.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct PassStats {
+    /// The number of channels that were checked.
     pub channels: u64,
+    /// The number of messages that were deleted.
     pub deleted: u64,
-    /// Channels that keep more than their rule because a receiver has not been told of it.
+    /// The number of channels that keep more messages than their rule allows, because a hook receiver has not received
+    /// these messages yet.
     pub blocked_by_hooks: u64,
-    /// Channels and slots that could not be seen to, and why the last one could not.
+    /// The number of channels and slots that could not be processed.
     pub failed: u64,
+    /// The last error. Empty if there was none.
     pub error: String,
+    /// The duration of the pass in milliseconds.
     pub took_ms: u64,
+    /// The accumulated throttle delay that the pass has not slept yet.
     #[serde(skip)]
     pending_delay: Duration,
 }
@@ -57,7 +66,7 @@ impl PassStats {
     }
 }
 
-/// See the module.
+/// Runs retention passes, deletions and erasures on one node, by sending API requests to the shards.
 pub struct Retention {
     core: Arc<dyn ShardApi>,
     slots: u16,
@@ -65,12 +74,14 @@ pub struct Retention {
     storage: Weak<Storage>,
     search: Option<Arc<Search>>,
     job_permits: Arc<Semaphore>,
-    /// Held for a pass.
+    /// Held during a pass, so that only one pass runs at a time.
     pass_lock: tokio::sync::Mutex<()>,
     last_pass: Mutex<Option<PassStats>>,
 }
 
 impl Retention {
+    /// Creates the retention service. `slots` is the total number of slots, `shards` is the number of shards on this
+    /// node, and `search` is `None` if search is disabled.
     #[must_use]
     pub fn new(
         core: Arc<dyn ShardApi>,
@@ -84,7 +95,7 @@ impl Retention {
         Arc::new(Self { core, slots, shards, storage, search, job_permits, pass_lock, last_pass })
     }
 
-    /// Runs work to its end, also when its caller hangs up.
+    /// Runs `work` in a separate task, so that it completes even if the HTTP client disconnects.
     pub(crate) async fn run_to_completion<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
@@ -93,7 +104,8 @@ impl Retention {
         tokio::spawn(async move { (work.await, permit).0 }).await.map_err(|_| Refusal::Timeout)?
     }
 
-    /// A call that may be repeated, and is while a leader changes.
+    /// Sends a request to the core and retries temporary failures, such as a leader change. The request must be
+    /// idempotent.
     async fn call_with_retries(&self, request: ApiRequest) -> Result<ApiResponse, Refusal> {
         for _ in 0..limits::ATTEMPTS_MAX {
             if let Ok(pending) = self.core.call(request.clone())
@@ -117,12 +129,13 @@ impl Retention {
         if let ApiResponse::Retention(response) = response { Ok(*response) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
+    /// Runs one step of a deletion and returns its new state.
     async fn advance_deletion(&self, deletion: Deletion) -> Result<Deletion, Refusal> {
         let response = self.call_retention(RetentionRequest::Delete(deletion)).await?;
         if let RetentionResponse::Delete(next) = response { Ok(next) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
-    /// Returns how many messages went, or would go.
+    /// Deletes the selected messages of a channel. Returns how many were deleted, or would be deleted in a dry run.
     pub(crate) async fn delete(
         &self,
         channel: ChannelKey,
@@ -137,13 +150,16 @@ impl Retention {
         Ok(deletion.count)
     }
 
-    /// The rules of a channel id by type; of the empty id those of types and, as type 0, that of all.
+    /// Returns the rules for a channel ID as `(channel type, rule)` pairs.
+    ///
+    /// The empty ID returns the default rule of each channel type, and the global default as type 0.
     pub(crate) async fn read_rules(&self, id: Text) -> Result<Vec<(u8, RetentionRule)>, Refusal> {
         let response = self.call_retention(RetentionRequest::Rules { id }).await?;
         if let RetentionResponse::Rules(rules) = response { Ok(rules) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
-    /// The next channels of a slot that have a log; none behind the last.
+    /// Returns the next page of a slot's channels that have a log, and advances `after`. Returns `None` after the last
+    /// page.
     async fn next_channel_page(
         &self,
         slot: SlotId,
@@ -157,6 +173,7 @@ impl Retention {
         Ok(after.is_some().then_some(page))
     }
 
+    /// Returns whether this node leads `slot`, and how many logs the slot's shard still has to prune.
     async fn local_status(&self, slot: SlotId) -> Result<(bool, u64), Refusal> {
         let response = self.call_retention(RetentionRequest::LocalStatus { slot }).await?;
         if let RetentionResponse::LocalStatus { is_leader, unpruned } = response {
@@ -166,10 +183,10 @@ impl Retention {
         }
     }
 
-    /// Logs of this node that may still have rows of deleted messages.
+    /// Returns the number of logs on this node that may still contain rows of deleted messages.
     pub(crate) async fn count_unpruned(&self) -> Result<u64, Refusal> {
         let mut total = 0;
-        // Each of the first slots is at another shard.
+        // The first `shards` slots are all on different shards, so this queries each shard once.
         for slot in 0..u16::from(self.shards) {
             total += self.local_status(SlotId(slot)).await?.1;
         }
@@ -180,7 +197,7 @@ impl Retention {
         lock(&self.last_pass).clone()
     }
 
-    /// Runs as long as the node does.
+    /// Runs retention passes, with a delay of `interval` between them, until the node shuts down.
     pub async fn run_periodically(self: Arc<Self>, interval: Duration) {
         sleep(interval.min(limits::FIRST_PASS_DELAY_MAX)).await;
         loop {
@@ -193,7 +210,8 @@ impl Retention {
         }
     }
 
-    /// Enforces the rules in `all` slots, or in those that this node leads.
+    /// Enforces the retention rules in all slots if `all_slots` is `true`, and otherwise in the slots that this node
+    /// leads.
     pub(crate) async fn run_pass(&self, all_slots: bool) -> PassStats {
         let _guard = self.pass_lock.lock().await;
         let (started, mut stats) = (Instant::now(), PassStats::default());
@@ -204,13 +222,15 @@ impl Retention {
         stats.record_result(|| "search".to_owned(), self.prune_index(false).await);
         stats.took_ms = started.elapsed().as_millis() as u64;
         if stats.failed > 0 {
-            tracing::warn!("retention left {} channels or slots for its next pass; {}", stats.failed, stats.error);
+            tracing::warn!(
+                failed = stats.failed,
+                last_error = %stats.error,
+                "retention failed for some channels or slots; the next pass will retry them"
+            );
         }
         if stats.deleted + stats.blocked_by_hooks > 0 {
             let PassStats { deleted, blocked_by_hooks, .. } = stats;
-            tracing::info!(
-                "retention deleted {deleted} messages; {blocked_by_hooks} channels keep more for hooks that wait"
-            );
+            tracing::info!(deleted, blocked_by_hooks, "retention pass finished");
         }
         lock(&self.last_pass).insert(stats).clone()
     }
@@ -223,7 +243,7 @@ impl Retention {
             let mut rules = self.read_rules(Text::EMPTY).await?;
             for channel in channels {
                 match self.enforce_channel(&channel, &mut rules, stats).await {
-                    // Each of the slot's other channels would be waited for as long.
+                    // Skip the rest of the slot, because each of its other channels would also time out.
                     Err(Refusal::Timeout) => return Err(Refusal::Timeout),
                     result => stats.record_result(|| format!("channel {}", channel.id), result),
                 }
@@ -232,6 +252,7 @@ impl Retention {
         Ok(())
     }
 
+    /// Enforces retention in one channel. `rules` holds the default rules and is refreshed between deletion steps.
     async fn enforce_channel(
         &self,
         channel: &ChannelKey,
@@ -256,13 +277,14 @@ impl Retention {
                 stats.blocked_by_hooks += u64::from(deletion.blocked_by_hooks);
                 return Ok(());
             }
-            // A rule that is taken back stops with the step under way.
+            // Reload the rules, so that removing a rule stops the deletion after the current step.
             *rules = self.read_rules(Text::EMPTY).await?;
             deletion.selection = default_selection(rules);
         }
     }
 
-    /// Takes deleted messages out of this node's search index; `rewrite`: and their words out of its file.
+    /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so
+    /// that it no longer contains their words.
     async fn prune_index(&self, compact: bool) -> Result<(), Refusal> {
         let Some(search) = &self.search else { return Ok(()) };
         let to_refusal = |error: wukong_hooks::search::Error| Refusal::Invalid(error.to_string().into());
@@ -278,7 +300,7 @@ impl Retention {
         if compact { search.compact().await.map_err(to_refusal) } else { Ok(()) }
     }
 
-    /// Writes the files of this node anew, without what was pruned.
+    /// Compacts this node's database and search index, which removes pruned data from the files.
     pub(crate) async fn compact(&self) -> Result<CompactionSummary, Refusal> {
         let completion = self.storage.upgrade().ok_or(Refusal::Busy)?.compact();
         let summary = completion.await.map_err(|_| Refusal::Busy)?.map_err(|error| Refusal::Invalid(error.into()))?;

@@ -1,4 +1,4 @@
-//! Dialling one peer for as long as the node runs.
+//! The dial loop, which opens the link to one peer and reopens it whenever it goes down.
 
 use super::link_manager::LinkManager;
 use super::stats::add;
@@ -10,11 +10,11 @@ use tokio::time::sleep;
 use wukong_api::ids::{LinkClass, NodeId};
 use wukong_api::rng::RngStream;
 
-/// The first pause after a failure; doubled with each further one.
+/// Initial backoff after a failed dial. It doubles with each further failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Never returns.
+/// Dials `node`, serves the link, and redials with exponential backoff when the link ends. Never returns.
 pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: String, mut rng: RngStream) {
     let mut backoff = BACKOFF_MIN;
     loop {
@@ -23,7 +23,8 @@ pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: Str
             backoff = BACKOFF_MIN;
         } else {
             add(&manager.stats.peer_dials_failed, 1);
-            // The first attempts fail in every start, while the other node is still starting. They take some 2 s.
+            // Warn only once the backoff has reached its maximum, after about 2 s. The first attempts routinely fail at
+            // startup, while the other node is still starting.
             manager.record_error(node, &reason, backoff == BACKOFF_MAX);
         }
         sleep(with_jitter(backoff, &mut rng)).await;
@@ -31,7 +32,7 @@ pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: Str
     }
 }
 
-/// Opens the four streams of a link at once. With the first that ends the others end too.
+/// Opens and serves the four streams of a link concurrently. When one stream ends, the others are dropped.
 async fn dial_link(manager: &Arc<LinkManager>, node: NodeId, addr: &str) -> StreamEnd {
     let link_id = manager.next_link_id();
     let [control, data, bulk, shard_msg] = LinkClass::ALL.map(|class| dial(manager, node, addr, class, link_id));
@@ -45,7 +46,8 @@ async fn dial_link(manager: &Arc<LinkManager>, node: NodeId, addr: &str) -> Stre
     }
 }
 
-/// Between a half and the whole: nodes that lost each other together do not come back in step.
+/// Returns a random delay between half of `backoff` and `backoff`, so that nodes that were disconnected at the same
+/// time do not reconnect at the same time.
 fn with_jitter(backoff: Duration, rng: &mut RngStream) -> Duration {
     let half = backoff / 2;
     half + Duration::from_nanos(rng.below(u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1)))

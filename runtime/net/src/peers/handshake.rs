@@ -1,4 +1,7 @@
-//! The greeting on a new stream: who is there, do both know the secret, and may this stream be.
+//! The handshake on a new stream between two nodes.
+//!
+//! Both sides identify themselves with a `Hello` and prove that they know the cluster secret. The dialer sends its
+//! proof first. The acceptor then responds with `Welcome`. Either side can reject the stream with a reason.
 
 use super::LocalProcess;
 use super::link_manager::LinkManager;
@@ -12,21 +15,23 @@ use wukong_proto::hello::{
     Handshake, Hello, Refusal, RefusalCode, Side, WIRE_VERSION_MAX, WIRE_VERSION_MIN, common_wire_version, transcript,
 };
 
-/// Who is at the other end, for what.
+/// The remote process and the purpose of a stream, as announced in the peer's `Hello`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamInfo {
     pub process: PeerProcess,
     pub class: LinkClass,
+    /// Identifies the link that the stream belongs to. Chosen by the dialer.
     pub link_id: u64,
 }
 
-/// Why there is no stream.
+/// The reason why a handshake failed.
 #[derive(Debug)]
 pub(super) enum HandshakeError {
+    /// The connection failed or was closed.
     Transport(String),
-    /// The other side's decision.
+    /// The peer rejected the stream.
     RefusedByPeer(Refusal),
-    /// Ours; the other side is told.
+    /// This node rejected the stream. The caller sends the refusal to the peer.
     RefusedLocally(Refusal),
 }
 
@@ -34,7 +39,7 @@ impl fmt::Display for HandshakeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Transport(reason) => f.write_str(reason),
-            Self::RefusedByPeer(refusal) => write!(f, "refused: {refusal}"),
+            Self::RefusedByPeer(refusal) => write!(f, "rejected by the peer: {refusal}"),
             Self::RefusedLocally(refusal) => refusal.fmt(f),
         }
     }
@@ -44,16 +49,17 @@ pub(super) fn refusal(code: RefusalCode, reason: impl Into<String>) -> Refusal {
     Refusal { code, reason: reason.into().into() }
 }
 
+/// Returns the error for a protocol violation during the handshake.
 pub(super) fn unexpected(description: impl fmt::Display) -> HandshakeError {
-    HandshakeError::RefusedLocally(refusal(RefusalCode::Other, format!("unexpected: {description}")))
+    HandshakeError::RefusedLocally(refusal(RefusalCode::Other, format!("invalid handshake: {description}")))
 }
 
-/// HMAC-SHA256 of the transcript under the cluster's secret.
+/// A proof that one side knows the cluster secret: the HMAC-SHA256 of the handshake transcript, keyed with the secret.
 struct Authenticator(Hmac<Sha256>);
 
 impl Authenticator {
     fn new(secret: &[u8], side: Side, dialer_bytes: &[u8], acceptor_bytes: &[u8]) -> Self {
-        // HMAC takes a key of any length.
+        // HMAC accepts a key of any length.
         let mut mac = Hmac::<Sha256>::new_from_slice(secret).unwrap_or_else(|_| unreachable!());
         mac.update(&transcript(side, dialer_bytes, acceptor_bytes));
         Self(mac)
@@ -63,12 +69,12 @@ impl Authenticator {
         Bytes::copy_from_slice(&self.0.finalize().into_bytes())
     }
 
-    /// Takes the same time wherever the first difference is.
+    /// Compares `proof` with the expected value in constant time.
     fn verify(self, proof: &[u8]) -> Result<(), Refusal> {
         self.0.verify_slice(proof).map_err(|_| {
             refusal(
                 RefusalCode::WrongSecret,
-                "the cluster secrets differ. Give all nodes of the cluster the same --cluster-secret.",
+                "the cluster secrets differ. Use the same --cluster-secret on all nodes of the cluster.",
             )
         })
     }
@@ -91,28 +97,30 @@ impl LocalProcess {
         }
     }
 
-    /// What can be said about the other side before it proved anything.
+    /// Validates the peer's `Hello`. The peer is not authenticated yet at this point.
     fn check_hello(&self, ours: &Hello, theirs: &Hello) -> Result<StreamInfo, Refusal> {
         if theirs.cluster != self.cluster {
             return Err(refusal(
                 RefusalCode::ClusterMismatch,
                 format!(
-                    "node {} belongs to cluster {:032x} and node {} to {:032x}. Correct the address in --peer, or start \
-                     the node with the data directory that it has in this cluster.",
+                    "node {} belongs to cluster {:032x}, but node {} belongs to cluster {:032x}. Correct the address \
+                     in --peer, or start the node with its data directory for this cluster.",
                     theirs.node, theirs.cluster, self.node, self.cluster
                 ),
             ));
         }
         if theirs.node == self.node.0 {
             let reason = format!(
-                "both ends call themselves node {}. Every node needs its own --node-id and data directory, and none is its own --peer.",
+                "both ends of the connection have node id {}. Give each node its own --node-id and data directory, and \
+                 check that --peer does not point a node at itself.",
                 self.node
             );
             return Err(refusal(RefusalCode::SelfConnection, reason));
         }
         if theirs.store == self.store.0 {
             let reason = format!(
-                "nodes {} and {} have the same store {}: a copied data directory. Start one of them with an empty one.",
+                "nodes {} and {} have the same store id {}, so a data directory was copied. Start one of them with an \
+                 empty data directory.",
                 self.node,
                 theirs.node,
                 store_hex(self.store)
@@ -121,7 +129,8 @@ impl LocalProcess {
         }
         let Some(wire_version) = common_wire_version(ours, theirs) else {
             let reason = format!(
-                "node {} speaks versions {} to {} between nodes, node {} speaks {} to {}. Upgrade the older one.",
+                "no common peer protocol version: node {} supports {} to {}, and node {} supports {} to {}. Upgrade \
+                 the older node.",
                 self.node, ours.wire_min, ours.wire_max, theirs.node, theirs.wire_min, theirs.wire_max
             );
             return Err(refusal(RefusalCode::NoCommonVersion, reason));
@@ -134,7 +143,8 @@ impl LocalProcess {
             wire_version,
             link: theirs.link,
         };
-        let class = LinkClass::from_u8(theirs.class).ok_or_else(|| refusal(RefusalCode::Other, "an unknown class"))?;
+        let class =
+            LinkClass::from_u8(theirs.class).ok_or_else(|| refusal(RefusalCode::Other, "unknown link class"))?;
         Ok(StreamInfo { process, class, link_id: theirs.link })
     }
 }
@@ -148,7 +158,7 @@ impl PeerStream {
         self.out.push([message.encode()]);
     }
 
-    /// The dialling side proves the secret, and checks the proof that it gets in return.
+    /// Sends the dialer's proof of the secret, then verifies the acceptor's proof.
     pub(super) async fn authenticate_as_dialer(
         &mut self,
         secret: &[u8],
@@ -161,7 +171,8 @@ impl PeerStream {
         self.verify_peer_proof(Authenticator::new(secret, Side::Accept, dialer_bytes, acceptor_bytes)).await
     }
 
-    /// The accepting side proves it only to whoever has.
+    /// Verifies the dialer's proof of the secret, then sends the acceptor's proof. An unauthenticated dialer therefore
+    /// never receives a value that is derived from the secret.
     pub(super) async fn authenticate_as_acceptor(
         &mut self,
         secret: &[u8],
@@ -177,24 +188,25 @@ impl PeerStream {
 
     async fn verify_peer_proof(&mut self, expected: Authenticator) -> Result<(), HandshakeError> {
         let Handshake::Authenticator(proof) = self.recv_handshake().await? else {
-            return Err(unexpected("no authenticator"));
+            return Err(unexpected("expected Authenticator"));
         };
         expected.verify(&proof).map_err(HandshakeError::RefusedLocally)
     }
 
+    /// Receives the next handshake message. A refusal from the peer is returned as an error.
     pub(super) async fn recv_handshake(&mut self) -> Result<Handshake, HandshakeError> {
         match self.incoming.next().await {
             Ok(Some(message)) => match Handshake::decode(&message).map_err(unexpected)? {
                 Handshake::Refused(refusal) => Err(HandshakeError::RefusedByPeer(refusal)),
                 message => Ok(message),
             },
-            Ok(None) => Err(HandshakeError::Transport("the other side closed the stream".to_owned())),
+            Ok(None) => Err(HandshakeError::Transport("the peer closed the stream".to_owned())),
             Err(reason) => Err(HandshakeError::Transport(reason)),
         }
     }
 }
 
-/// The dialling side, up to the welcome.
+/// Runs the dialer's side of the handshake, up to and including the receipt of `Welcome`.
 pub(super) async fn dial(
     manager: &LinkManager,
     stream: &mut PeerStream,
@@ -207,48 +219,52 @@ pub(super) async fn dial(
     let our_hello = ours.encode();
     stream.send_handshake(&Handshake::Hello { hello: our_hello.clone() });
     let Handshake::Hello { hello: their_hello } = stream.recv_handshake().await? else {
-        return Err(unexpected("not a hello"));
+        return Err(unexpected("expected Hello"));
     };
     let theirs = Hello::decode(&their_hello).map_err(unexpected)?;
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     if info.process.node != dialed_node {
         let reason = format!(
-            "node {dialed_node} was dialled and node {} answered. Correct the address in --peer {dialed_node}=HOST:PORT of node {}.",
+            "dialed node {dialed_node}, but node {} responded. Correct the address in \
+             --peer {dialed_node}=HOST:PORT on node {}.",
             info.process.node, local.node
         );
         return Err(HandshakeError::RefusedLocally(refusal(RefusalCode::WrongNode, reason)));
     }
     if info.class != class || info.link_id != link_id {
-        return Err(unexpected("an answer for another stream"));
+        return Err(unexpected("the response has a different link class or link id"));
     }
-    // Before the proof, so that the other side never takes for open what is refused here.
+    // Check before sending the proof, so that the peer never treats a stream as open that this node then rejects.
     manager.check_store(&info.process, false).map_err(HandshakeError::RefusedLocally)?;
     stream.authenticate_as_dialer(&manager.secret, &our_hello, &their_hello).await?;
     match stream.recv_handshake().await? {
         Handshake::Welcome => Ok(info),
-        _ => Err(unexpected("not a welcome")),
+        _ => Err(unexpected("expected Welcome")),
     }
 }
 
-/// The accepting side, up to but not including the welcome: that is said when the stream has its seat.
+/// Runs the acceptor's side of the handshake, except for sending `Welcome`. That message is sent when the stream is
+/// attached to its link.
 pub(super) async fn accept(
     manager: &LinkManager,
     stream: &mut PeerStream,
     first_message: Handshake,
 ) -> Result<StreamInfo, HandshakeError> {
     let local = &manager.local;
-    let Handshake::Hello { hello: their_hello } = first_message else { return Err(unexpected("not a hello")) };
+    let Handshake::Hello { hello: their_hello } = first_message else { return Err(unexpected("expected Hello")) };
     let theirs = Hello::decode(&their_hello).map_err(unexpected)?;
-    let class = LinkClass::from_u8(theirs.class).ok_or_else(|| unexpected("an unknown class"))?;
+    let class = LinkClass::from_u8(theirs.class).ok_or_else(|| unexpected("unknown link class"))?;
     let ours = Hello { settings: 0, ..local.hello(class, theirs.link, manager) };
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     let our_hello = ours.encode();
     stream.send_handshake(&Handshake::Hello { hello: our_hello.clone() });
     stream.authenticate_as_acceptor(&manager.secret, &their_hello, &our_hello).await?;
-    // After the proof: with another secret the fingerprints differ too.
+    // Check after authentication: a different secret also changes the fingerprint, and must be reported as a secret
+    // mismatch.
     if theirs.settings != manager.admission.settings_fingerprint {
         let reason = format!(
-            "nodes {} and {} differ in a setting that must be equal. Restart one of them: it then names the setting.",
+            "nodes {} and {} differ in a setting that must be equal on all nodes. Restart one of them to see which \
+             setting differs.",
             theirs.node, ours.node
         );
         return Err(HandshakeError::RefusedLocally(refusal(RefusalCode::SettingsMismatch, reason)));

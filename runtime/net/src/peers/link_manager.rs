@@ -1,4 +1,7 @@
-//! Which links there are: streams come together to links, links go up and down, frames find their way.
+//! Tracks the link to each peer.
+//!
+//! The link manager groups streams into links and notifies the shards when a link goes up or down. It also routes
+//! frames between the streams and the shards.
 
 use super::handshake::{StreamInfo, refusal, store_hex};
 use super::queue::SendQueue;
@@ -17,28 +20,32 @@ use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RESET_ACK, RESET_REQUEST, Refusal, RefusalCode, STOPPING, encode_ping};
 use wukong_util::sync::lock;
 
-/// How far a link has come.
+/// The lifecycle phase of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkPhase {
-    /// Some of its streams are not there yet.
+    /// Some of the link's streams are not attached yet.
     Connecting,
+    /// All streams are attached, and frames are delivered.
     Up,
+    /// The link is closed. This phase is final.
     Down,
 }
 
-/// The streams of one process, opened together.
+/// A link to one remote process. It consists of one stream per [`LinkClass`], and the streams are opened together.
 #[derive(Debug)]
 pub(super) struct Link {
     pub process: PeerProcess,
+    /// The link id that the dialer chose. It increases with each link that the dialer's process opens.
     id: u64,
     phase: Mutex<LinkPhase>,
-    /// Not a watch channel: that wakes its receivers in random order, and runs of the simulator must repeat.
+    /// Signals a change of `phase`. A watch channel is not used because it wakes its receivers in random order, and
+    /// simulation runs must be deterministic.
     phase_changed: Notify,
-    /// When and why this end asked for a new link.
+    /// The time and reason of this node's reset request, if it has sent one.
     pub reset_requested: OnceLock<(Instant, String)>,
-    /// The other end asked for one, or agreed.
+    /// Whether the peer has requested or acknowledged a reset.
     reset_received: AtomicBool,
-    /// The other end said that it stops.
+    /// Whether the peer has announced that it is shutting down.
     shutdown_received: AtomicBool,
 }
 
@@ -47,17 +54,18 @@ impl Link {
         *lock(&self.phase)
     }
 
+    /// Sets the phase and returns the previous one.
     fn set_phase(&self, phase: LinkPhase) -> LinkPhase {
         let previous = std::mem::replace(&mut *lock(&self.phase), phase);
         self.phase_changed.notify_waiters();
         previous
     }
 
-    /// Waits until the phase is another than `phase`, and returns that.
+    /// Waits until the link is no longer in `phase`, and returns the new phase.
     pub async fn wait_until_not(&self, phase: LinkPhase) -> LinkPhase {
         loop {
             let mut phase_changed = pin!(self.phase_changed.notified());
-            // Before the look, so that no change falls in between.
+            // Register before reading the phase, so that no change is missed.
             phase_changed.as_mut().enable();
             let current = self.phase();
             if current != phase {
@@ -68,7 +76,7 @@ impl Link {
     }
 }
 
-/// What the streams and the reactors share.
+/// The state of all links, shared by the stream tasks and the reactors.
 pub(super) struct LinkManager {
     pub local: LocalProcess,
     pub secret: Vec<u8>,
@@ -78,12 +86,14 @@ pub(super) struct LinkManager {
     pub stats: Arc<PeerCounters>,
     pub peers: BTreeMap<NodeId, Peer>,
     inboxes: Vec<Arc<Inbox>>,
-    /// Stores that have proved themselves, with the node and the highest incarnation. Bounded: only configured nodes do.
+    /// The node id and highest incarnation seen for each authenticated store. The map is bounded because only
+    /// configured nodes are recorded.
     known_stores: Mutex<BTreeMap<StoreId, (NodeId, Incarnation)>>,
     nonce_rng: Mutex<RngStream>,
     last_link_id: AtomicU64,
 }
 
+/// Another node of the cluster.
 pub(super) struct Peer {
     addr: String,
     state: Mutex<PeerState>,
@@ -92,13 +102,16 @@ pub(super) struct Peer {
 #[derive(Default)]
 struct PeerState {
     current: Option<CurrentLink>,
+    /// The reason why the last link ended or could not be opened.
     last_error: Option<String>,
-    /// The trouble that was last warned of, since the link was last up.
+    /// The error that was last logged as a warning since the link was last up. Used to suppress repeated warnings.
     last_logged_error: Option<String>,
 }
 
+/// A link that is connecting or up.
 struct CurrentLink {
     link: Arc<Link>,
+    /// The send queue of each attached stream, indexed by [`LinkClass`].
     streams: [Option<Arc<SendQueue>>; LinkClass::ALL.len()],
 }
 
@@ -107,7 +120,8 @@ impl CurrentLink {
         self.link.phase() == LinkPhase::Up
     }
 
-    /// The control stream ends the link when the answer comes, or does not.
+    /// Sends a reset request to the peer, at most once per link. The control stream's task closes the link when the
+    /// acknowledgment arrives or times out.
     fn request_reset(&self, reason: &str) {
         if let Some(control) = &self.streams[LinkClass::Control as usize]
             && self.link.reset_requested.set((Instant::now(), reason.to_owned())).is_ok()
@@ -117,7 +131,7 @@ impl CurrentLink {
     }
 }
 
-/// A stream's place in a link. Dropping it ends the link.
+/// A handle for a stream that is attached to a link. Dropping the handle closes the link.
 pub(super) struct LinkStream {
     manager: Arc<LinkManager>,
     pub link: Arc<Link>,
@@ -126,17 +140,18 @@ pub(super) struct LinkStream {
 }
 
 impl LinkStream {
-    /// A sign of life. False: there is no room for it.
+    /// Queues a keepalive ping. Returns `false` if the send queue is full or closed.
     pub fn send_ping(&self, count: u64) -> bool {
         self.out.push([encode_ping(count)]).refused == 0
     }
 
-    /// Asks the other end for a new link.
+    /// Sends the peer a request to close this link, so that a new one is opened.
     pub fn request_reset(&self, reason: &str) {
         self.manager.request_reset(self.link.process.node, |link| Arc::ptr_eq(link, &self.link), reason);
     }
 
-    /// A message of the control stream, which may be about a reset or a stop.
+    /// Handles a control stream message if it is a reset request, a reset acknowledgment or a shutdown announcement.
+    /// Other messages are ignored.
     pub fn on_control_message(&self, message: &[u8]) {
         if message == STOPPING {
             self.link.shutdown_received.store(true, Ordering::SeqCst);
@@ -149,7 +164,7 @@ impl LinkStream {
         }
     }
 
-    /// Ends the link for a reason; the first reason counts.
+    /// Closes the link. If it is already closed, the original reason is kept.
     pub fn close_link(&self, reason: &str) {
         self.manager.close_link(&self.link, reason);
     }
@@ -185,18 +200,19 @@ impl LinkManager {
         nonce
     }
 
-    /// The number of the next link that this process opens.
+    /// Allocates the id for the next link that this process dials.
     pub fn next_link_id(&self) -> u64 {
         self.last_link_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The nodes that this one dials: those with a higher id. So there is one connection for each pair and class, and
-    /// never two that cross.
+    /// Returns the peers that this node dials, which are those with a higher node id. Two nodes therefore never dial
+    /// each other, and each pair has one connection per link class.
     pub fn peers_to_dial(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.peers.range(NodeId(self.local.node.0 + 1)..).map(|(node, peer)| (*node, peer.addr.as_str()))
     }
 
-    /// Gives a stream its seat, and opens the link when it was the last that was missing. `first` leaves before any frame.
+    /// Attaches an authenticated stream to its link, and marks the link as up if all streams are now attached.
+    /// `first_message` is sent before any frame.
     pub fn attach_stream(
         self: &Arc<Self>,
         info: &StreamInfo,
@@ -206,7 +222,7 @@ impl LinkManager {
         let StreamInfo { process, class, link_id } = *info;
         let Some(peer) = self.peers.get(&process.node) else {
             let reason = format!(
-                "node {} does not know node {}. Add --peer {}=HOST:PORT to it.",
+                "node {} has no peer with node id {}. Start it with --peer {}=HOST:PORT.",
                 self.local.node, process.node, process.node
             );
             return Err(refusal(RefusalCode::UnknownNode, reason));
@@ -237,11 +253,14 @@ impl LinkManager {
         Ok(LinkStream { manager: self.clone(), link, class, out: out.clone() })
     }
 
-    /// A store has one node, and its incarnations never go back. What a process says is remembered only if it has proved the secret.
+    /// Checks that the store of `process` is the one expected for its node, that no other node uses the store, and that
+    /// the incarnation has not decreased.
+    ///
+    /// The store and incarnation are recorded only if `authenticated` is `true`.
     pub fn check_store(&self, process: &PeerProcess, authenticated: bool) -> Result<(), Refusal> {
         if let Some(store) = self.admission.stores.get(&process.node).filter(|store| **store != process.store) {
             let reason = format!(
-                "node {} is store {} in this cluster. Start it with that data directory.",
+                "node {} must have store id {} in this cluster. Start it with the data directory of that store.",
                 process.node,
                 store_hex(*store)
             );
@@ -251,8 +270,8 @@ impl LinkManager {
         let (node, newest) = known_stores.get(&process.store).copied().unwrap_or((process.node, process.incarnation));
         if node != process.node {
             let reason = format!(
-                "the store {} is known as node {node}, and now node {} has it: a copied data directory. Start one of them \
-                 with an empty one.",
+                "store {} belongs to node {node}, but node {} also uses it, so a data directory was copied. Start one \
+                 of them with an empty data directory.",
                 store_hex(process.store),
                 process.node
             );
@@ -260,8 +279,8 @@ impl LinkManager {
         }
         if process.incarnation < newest {
             let reason = format!(
-                "start {} of node {} comes after its start {newest}: an older process of the same data directory, or one \
-                 that was restored from a copy. Stop the older process.",
+                "incarnation {} of node {} is older than its known incarnation {newest}. Either an older process still \
+                 uses the same data directory, or the directory was restored from a copy. Stop the older process.",
                 process.incarnation, process.node
             );
             return Err(refusal(RefusalCode::OldIncarnation, reason));
@@ -272,7 +291,8 @@ impl LinkManager {
         Ok(())
     }
 
-    /// Ends the link that this stream's link replaces, or says why it does not.
+    /// Closes the current link if the new stream belongs to a link that replaces it. Returns a refusal if the stream is
+    /// stale, is a duplicate, or conflicts with the current link.
     fn replace_older_link(
         &self,
         state: &mut PeerState,
@@ -284,7 +304,8 @@ impl LinkManager {
         let old = &current.link.process;
         if old.store != process.store && current.is_up() {
             let reason = format!(
-                "node {} is linked with store {}, and this is store {}. Give each node its own --node-id.",
+                "node {} is already linked with store id {}, but this connection has store id {}. Give each node its \
+                 own --node-id.",
                 old.node,
                 store_hex(old.store),
                 store_hex(process.store)
@@ -295,18 +316,18 @@ impl LinkManager {
         if old.store == process.store && theirs == ours {
             return match &current.streams[class as usize] {
                 None => Ok(()),
-                Some(_) => Err(refusal(RefusalCode::OldLink, "the link has a stream of this class")),
+                Some(_) => Err(refusal(RefusalCode::OldLink, "the link already has a stream of this class")),
             };
         }
         if old.store == process.store && theirs < ours {
-            return Err(refusal(RefusalCode::OldLink, "there is a newer link"));
+            return Err(refusal(RefusalCode::OldLink, "a newer link exists"));
         }
         let old = current.link.clone();
-        self.close_link_locked(state, &old, "a newer link replaces it");
+        self.close_link_locked(state, &old, "replaced by a newer link");
         Ok(())
     }
 
-    /// All streams are there: tells every shard, before any frame.
+    /// Marks the link as up once all its streams are attached, and notifies every shard before any frame is delivered.
     fn mark_link_up(&self, link: &Link) {
         link.set_phase(LinkPhase::Up);
         add(&self.stats.peer_links_up, 1);
@@ -316,7 +337,7 @@ impl LinkManager {
             incarnation = process.incarnation.0,
             shards = process.shards,
             wire = process.wire_version,
-            "linked"
+            "link up"
         );
         for inbox in &self.inboxes {
             inbox.push_peer_up(*process);
@@ -335,12 +356,12 @@ impl LinkManager {
             queue.abort();
         }
         let PeerProcess { node, incarnation, .. } = link.process;
-        let reason = if link.shutdown_received.load(Ordering::SeqCst) { "that node was asked to stop" } else { reason };
+        let reason = if link.shutdown_received.load(Ordering::SeqCst) { "the peer was asked to stop" } else { reason };
         if link.set_phase(LinkPhase::Down) == LinkPhase::Up {
             state.last_logged_error = None;
             add(&self.stats.peer_links_down, 1);
             let end = if link.reset_received.load(Ordering::SeqCst) { LinkEnd::Reset } else { LinkEnd::Lost };
-            tracing::info!(node = node.0, incarnation = incarnation.0, ?end, "link down: {reason}");
+            tracing::info!(node = node.0, incarnation = incarnation.0, ?end, %reason, "link down");
             for inbox in &self.inboxes {
                 inbox.push_peer_down(node, incarnation, end);
             }
@@ -348,9 +369,10 @@ impl LinkManager {
         state.last_error = Some(reason.to_owned());
     }
 
-    /// Ends the link to this process, if there is one: a shard can make nothing of it.
+    /// Requests a reset of the link to this incarnation of `node`, if that link is up. Called when a shard can no
+    /// longer use the link.
     pub fn reset(&self, node: NodeId, incarnation: Incarnation) {
-        self.request_reset(node, |link| link.process.incarnation == incarnation, "a shard asked for a new one");
+        self.request_reset(node, |link| link.process.incarnation == incarnation, "a shard requested a link reset");
     }
 
     fn request_reset(&self, node: NodeId, is_target: impl Fn(&Arc<Link>) -> bool, reason: &str) {
@@ -360,7 +382,7 @@ impl LinkManager {
         }
     }
 
-    /// Tells all linked nodes that the end of this one is wanted.
+    /// Notifies all linked nodes that this node is shutting down on purpose.
     pub fn announce_shutdown(&self) {
         for peer in self.peers.values() {
             let state = lock(&peer.state);
@@ -371,32 +393,36 @@ impl LinkManager {
         }
     }
 
-    /// Ends all links: the node stops.
+    /// Closes all links at shutdown.
     pub fn close_all_links(&self) {
         for peer in self.peers.values() {
             let mut state = lock(&peer.state);
             if let Some(link) = state.current.as_ref().map(|c| c.link.clone()) {
-                self.close_link_locked(&mut state, &link, "this node stops");
+                self.close_link_locked(&mut state, &link, "this node is shutting down");
             }
         }
     }
 
-    /// Frames that arrived on a stream of `link`, in order. Nothing is delivered of a link that is not up any more.
+    /// Pushes frames that were received on `link` to the inboxes of their shards, preserving their order. The frames
+    /// are dropped if the link is no longer up.
     ///
     /// # Errors
-    /// They are no frames for this node.
+    /// Fails if a frame is too short or addresses a shard that does not exist.
     pub fn deliver(&self, link: &Arc<Link>, frames: Vec<Bytes>) -> Result<(), String> {
         let shards = self.inboxes.len();
         let mut by_shard: Vec<Vec<Bytes>> = vec![Vec::new(); shards];
         let (count, mut bytes) = (frames.len(), 0);
         for frame in frames {
+            // Byte 2 of a frame is the destination shard.
             let shard = frame.get(2).map(|to| usize::from(*to));
             bytes += frame.len();
             match shard.and_then(|to| by_shard.get_mut(to)) {
                 Some(shard_frames) => shard_frames.push(frame),
                 None => {
                     add(&self.stats.peer_violations, 1);
-                    return Err(format!("a frame for shard {shard:?}, of which this node has {shards}"));
+                    return Err(format!(
+                        "received a frame for shard {shard:?}, but the shard count of this node is {shards}"
+                    ));
                 }
             }
         }
@@ -413,12 +439,12 @@ impl LinkManager {
         Ok(())
     }
 
-    /// Bytes of frames that wait for the slowest shard.
+    /// Returns the largest number of frame bytes that is queued in any one shard's inbox.
     pub fn max_inbox_bytes(&self) -> usize {
         self.inboxes.iter().map(|inbox| inbox.peer_bytes_waiting()).max().unwrap_or(0)
     }
 
-    /// Frames of one turn of one shard for one stream.
+    /// Queues the frames that one shard produced in one turn for one stream. Leaves `frames` empty.
     pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>) {
         let count = frames.len();
         let Some(peer) = self.peers.get(&to) else {
@@ -439,27 +465,28 @@ impl LinkManager {
             let counter =
                 if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
             add(counter, pushed.refused);
-            // The receiver takes nothing behind the gap.
-            current.request_reset("its mail queue is full or its mail stream broke");
+            // The receiver accepts no shard messages after a gap, so the link must be reset.
+            current.request_reset("the shard message queue is full or its stream failed");
         } else if pushed.closed {
-            // The transport knows already what the reading side is about to see.
+            // The transport has already seen the failure. The stream's reader is about to see it too.
             add(&self.stats.peer_frames_without_link, pushed.refused);
-            self.close_link_locked(&mut state, &link, "a stream broke");
+            self.close_link_locked(&mut state, &link, "a stream failed");
         } else if pushed.refused > 0 && class == LinkClass::Control {
-            // It must never fill: what it carries is small, and whoever does not take it is not alive (4.21).
+            // Control frames are small, so a full queue means that the peer is unresponsive (cluster-and-raft 4.21).
             add(&self.stats.peer_control_overflows, 1);
-            self.close_link_locked(&mut state, &link, "its control queue is full");
+            self.close_link_locked(&mut state, &link, "the control queue is full");
         } else {
             add(&self.stats.peer_frames_dropped, pushed.refused);
         }
     }
 
-    /// Keeps the reason why a peer is not linked; warns of it when it `lasts` and is a new one.
+    /// Records why `node` has no link. Also logs a warning if the error is `persistent` and differs from the one logged
+    /// last.
     pub fn record_error(&self, node: NodeId, reason: &str, persistent: bool) {
         let Some(peer) = self.peers.get(&node) else { return };
         let mut state = lock(&peer.state);
         if persistent && state.last_logged_error.as_deref() != Some(reason) {
-            tracing::warn!(node = node.0, "no link: {reason}");
+            tracing::warn!(node = node.0, %reason, "failed to open link");
             state.last_logged_error = Some(reason.to_owned());
         }
         state.last_error = Some(reason.to_owned());

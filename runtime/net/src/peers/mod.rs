@@ -1,19 +1,27 @@
-//! Links to the other nodes of the cluster (cluster-and-raft 4.20, 4.21): what frames mean is decided in the core.
+//! Links to the other nodes of the cluster (cluster-and-raft 4.20, 4.21).
 //!
-//! - Four streams for each pair of nodes, one for each [`LinkClass`], each on a connection of its own: bulk never delays
-//!   votes. The node with the lower id dials, so connections never cross.
-//! - A link is *up* when all four streams are greeted ([`handshake`]), and down when one ends. Every shard is told both, in
-//!   this order: up, frames, down. A link that was lost is dialled again after 50 ms to 2 s.
-//! - On the control stream each side pings every 500 ms; nothing for 3 s is the end.
-//! - What leaves waits in a queue for each stream, bounded in bytes. A full control queue ends the link; frames for data and bulk
-//!   streams are dropped and counted (the core's credits make that rare). What arrives waits in the shards' inboxes: when one is
-//!   far behind, data and bulk streams are not read, so that their senders' credits and windows run out.
-//! - When a shard asks for a new link, or the mail stream alone breaks or overflows, the ends agree on the control stream before they
-//!   close. The shards of both then hear of a reset, not of a loss, and start no election.
-//! - Whoever reaches the port may connect. Until a connection has proved that it knows the secret it is one of the [`strangers`],
-//!   who get little of everything and take nothing from the nodes.
-//! - Without TLS nothing is encrypted, and only the greeting is authenticated (HMAC-SHA256 of both hellos with the cluster's secret): then the peer
-//!   port belongs into a network that only the nodes reach.
+//! This module only transports frames. The core interprets them.
+//!
+//! - **Streams.** A link has four streams, one per [`LinkClass`]. Each stream has its own connection, so bulk transfers
+//!   never delay votes. The node with the lower id dials, so two nodes never dial each other.
+//! - **Lifecycle.** A link is *up* once all four streams have completed the handshake, and *down* as soon as one of
+//!   them ends. Every shard receives `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff
+//!   of 50 ms to 2 s.
+//! - **Keepalive.** Each side sends a ping on the control stream every 500 ms, and closes the link if it receives
+//!   nothing on that stream for 3 s.
+//! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link. If a data or
+//!   bulk queue is full, frames are dropped and counted. The core's credits make this rare.
+//! - **Receiving.** Frames are queued in the shards' inboxes. While an inbox is over its limit, only the control
+//!   streams are read, so the senders run out of credits and flow control window.
+//! - **Reset.** If a shard requests a new link, or if only the shard message stream fails or overflows, both sides
+//!   agree on the control stream to close the link. Their shards then see a reset instead of a loss, and do not start
+//!   elections.
+//! - **Unauthenticated connections.** Any host that can reach the peer port can connect. Until a connection has proved
+//!   that it knows the cluster secret, strict limits keep it from taking resources away from the nodes (see the
+//!   `unauthenticated` module).
+//! - **Security.** Without TLS, traffic is not encrypted and only the handshake is authenticated (HMAC-SHA256 of both
+//!   `Hello` messages, keyed with the cluster secret). The peer port must then be on a network that only the nodes can
+//!   reach.
 
 mod dial;
 mod handshake;
@@ -49,52 +57,63 @@ use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
 use wukong_api::rng::RngStream;
 use wukong_proto::hello::HANDSHAKE_MAX;
 
-/// Bytes of one message on a stream at most: beyond it the link ends.
+/// Maximum size in bytes of one message on a stream. A larger message closes the link.
 pub const FRAME_MAX: usize = 16 << 20;
-/// Bytes that may wait on the mail stream. The windows of all shards together leave room for their receipts.
+/// Byte limit of the shard message stream's send queue. It holds the send windows of all shards, with spare capacity
+/// for acknowledgments.
 const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
 const _: () = assert!(2 * wukong_api::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
-/// Opening a connection may take this long.
+/// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A handshake, and then the wait for the other streams of the link, may take this long each.
+/// Timeout for the handshake, and separately for the wait until the link's other streams are attached.
 const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a refused side has to read why.
+/// How long a connection stays open after its last message, so that the peer can read it, for example a refusal.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time between two pings (cluster-and-raft 4.20).
+/// Interval between pings on the control stream (cluster-and-raft 4.20).
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// Nothing heard on the control stream for this long: the link ends.
+/// The link is closed if nothing is received on the control stream for this long.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes in flight on a stream before its reader takes them.
+/// The HTTP/2 flow control window: the number of bytes that may be in flight on a stream before its reader consumes
+/// them.
 #[cfg(not(madsim))]
 const HTTP2_WINDOW_BYTES: u32 = 4 << 20;
-/// How often is looked for connections that had time enough to greet.
+/// Interval between checks for unauthenticated connections that have timed out.
 const AUTH_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Room in a queue while the handshake goes on.
+/// Returns the byte limit of a stream's send queue during the handshake.
 const fn handshake_queue_bytes() -> usize {
     4 * HANDSHAKE_MAX
 }
 
-/// This process, as its peers see it.
+/// The identity that this process announces to its peers.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalProcess {
+    /// The cluster id. Peers with a different one are rejected.
     pub cluster: u128,
+    /// This node's id.
     pub node: NodeId,
+    /// The id of this node's data directory.
     pub store: StoreId,
+    /// Identifies this run of the node. It increases with each restart.
     pub incarnation: Incarnation,
+    /// Number of shards in this process.
     pub shards: u8,
 }
 
-/// How much may wait.
+/// Limits on the queues of the links and on unauthenticated connections.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerLimits {
-    /// Bytes waiting to leave on a stream, by class. Control and mail beyond it: the link ends. Data and bulk: frames are dropped.
+    /// Byte limit of each stream's send queue, indexed by [`LinkClass`].
+    ///
+    /// A full control or shard message queue closes the link. A full data or bulk queue drops frames.
     pub queue_bytes: [usize; LinkClass::ALL.len()],
-    /// Bytes of frames waiting for one shard: beyond it data and bulk streams are not read; beyond twice that, which control
-    /// frames alone can reach, the link ends.
+    /// Byte limit for the received frames that are queued for one shard.
+    ///
+    /// Above the limit, only control streams are read. If control frames fill the inbox to more than twice the limit,
+    /// the link is closed.
     pub inbox_bytes: usize,
-    /// Accepted connections that have not proved yet that they know the secret; beyond it the one that has waited longest is
-    /// closed.
+    /// Maximum number of unauthenticated inbound connections. At the limit, the oldest one is closed to accept a new
+    /// one.
     pub unauthenticated_max: usize,
     /// The time after which an unauthenticated connection is closed.
     pub auth_timeout: Duration,
@@ -111,49 +130,53 @@ impl Default for PeerLimits {
     }
 }
 
-/// What the links are made of.
+/// The configuration of a node's links.
 #[derive(Clone)]
 pub struct PeersConfig {
+    /// The identity of this process.
     pub local: LocalProcess,
-    /// Known to all nodes of the cluster and to nobody else.
+    /// The cluster secret. It must be the same on all nodes and must not be disclosed.
     pub secret: Vec<u8>,
-    /// The other nodes with their addresses (host:port). Others are refused.
+    /// The other nodes and their peer addresses (`host:port`). Links from nodes that are not listed are rejected.
     pub peers: Vec<(NodeId, String)>,
-    /// Root of nonces and jitter.
+    /// The RNG seed for handshake nonces and dial jitter.
     pub seed: [u8; 32],
+    /// Limits on queues and unauthenticated connections.
     pub limits: PeerLimits,
+    /// Requirements that a peer must meet in addition to knowing the secret.
     pub admission: Admission,
 }
 
-/// Who is let in, among those who know the secret.
+/// Controls which connections the peer port accepts, in addition to the check of the cluster secret.
 #[derive(Clone, Default)]
 pub struct Admission {
-    /// These nodes are linked only if they have these stores.
+    /// The expected store id of each node. A listed node is rejected if it has a different store id.
     pub stores: BTreeMap<NodeId, StoreId>,
-    /// Fingerprint of the settings that must be equal.
+    /// Fingerprint of the settings that must be equal on all nodes. A peer with a different fingerprint is rejected.
     pub settings_fingerprint: u64,
-    /// Without it enquiries are refused.
+    /// Handles inbound node RPCs. If `None`, node RPCs are rejected.
     pub rpc_transport: Option<Arc<RpcTransport>>,
-    /// With them every connection has TLS, and both of its ends show a certificate.
+    /// If set, every connection uses mutual TLS with these credentials.
     pub tls: Option<Arc<Credentials>>,
 }
 
-/// What is known of a peer.
+/// The state of the link to one peer.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
+    /// The peer's node id.
     pub node: NodeId,
-    /// Where it is dialled.
+    /// The address of the peer port, as `host:port`.
     pub addr: String,
-    /// The process at the other end of an open link.
+    /// The remote process, or `None` if the link is down.
     pub up: Option<PeerProcess>,
-    /// Why the last link ended or could not be opened; none while it is up.
+    /// The reason why the last link ended or could not be opened. Cleared when the link comes up.
     pub last_error: Option<String>,
 }
 
-/// A hand on the links; each reactor has its own. Sending never waits.
+/// A handle to the node's links. Each reactor has its own clone. Sending never blocks.
 pub struct Peers {
     manager: Arc<LinkManager>,
-    /// What this reactor has sent since its last flush.
+    /// The frames that were sent through this handle since the last flush, by stream.
     buffered: BTreeMap<(NodeId, LinkClass), Vec<Bytes>>,
 }
 
@@ -164,20 +187,21 @@ impl Clone for Peers {
 }
 
 impl Peers {
-    /// No link yet: [`run`] opens them. `inboxes` are those of all shards of this node, by number.
+    /// Creates the handle. No link is opened until [`run`] is called. `inboxes` holds the inboxes of all shards of this
+    /// node, indexed by shard id.
     #[must_use]
     pub fn new(config: PeersConfig, inboxes: Vec<Arc<Inbox>>) -> Self {
         Self { manager: LinkManager::new(config, inboxes), buffered: BTreeMap::new() }
     }
 
-    /// Frames for one stream leave in the order of the calls, with the next [`flush`](Self::flush). Without an open link
-    /// they are dropped; nobody is told.
+    /// Buffers a frame until the next [`flush`](Self::flush). Frames for the same stream are sent in call order. If the
+    /// link is down at the flush, the frame is dropped without notifying the sender.
     #[inline]
     pub fn send(&mut self, to: NodeId, class: LinkClass, frame: Bytes) {
         self.buffered.entry((to, class)).or_default().push(frame);
     }
 
-    /// Hands over what was sent: each stream is woken once.
+    /// Moves the buffered frames to the send queues, waking each stream once.
     #[inline]
     pub fn flush(&mut self) {
         for ((to, class), frames) in &mut self.buffered {
@@ -187,34 +211,36 @@ impl Peers {
         }
     }
 
-    /// Ends the link to this process; it is opened again as after any loss.
+    /// Resets the link to this incarnation of node `to`. The link is closed and then redialed, like a lost link.
     pub fn reset(&self, to: NodeId, incarnation: Incarnation) {
         self.manager.reset(to, incarnation);
     }
 
-    /// How many nodes have a lower id than this one, and how many there are in all.
+    /// Returns `(rank, nodes)`: the number of nodes with a lower id than this node, and the total number of nodes.
     #[must_use]
     pub fn rank(&self) -> (usize, usize) {
         (self.manager.peers.range(..self.manager.local.node).count(), self.manager.peers.len() + 1)
     }
 
+    /// Returns the link state of every peer, in ascending order of node id.
     #[must_use]
     pub fn status(&self) -> Vec<PeerStatus> {
         self.manager.status()
     }
 
-    /// Tells the other nodes that this one was asked to stop, so that they do not report a crash.
+    /// Notifies the linked nodes that this node is shutting down on purpose, so that they do not report a crash.
     pub fn announce_shutdown(&self) {
         self.manager.announce_shutdown();
     }
 
+    /// Returns a snapshot of the counters, summed over all links.
     #[must_use]
     pub fn stats(&self) -> PeerStats {
         self.manager.stats.snapshot()
     }
 }
 
-/// Never returns.
+/// Periodically closes the unauthenticated connections that have timed out. Never returns.
 async fn expire_unauthenticated(unauthenticated: Arc<UnauthenticatedConns>) {
     loop {
         sleep(AUTH_EXPIRY_INTERVAL).await;
@@ -222,10 +248,10 @@ async fn expire_unauthenticated(unauthenticated: Arc<UnauthenticatedConns>) {
     }
 }
 
-/// Accepts and dials until `stop` becomes true, then ends all links.
+/// Accepts and dials links until `shutdown` becomes `true`, then closes all links.
 ///
 /// # Errors
-/// The listener cannot be used.
+/// Fails if the listener cannot be used.
 pub async fn run(peers: Peers, listener: Listener, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
     let manager = peers.manager;
     let mut tasks = Vec::new();

@@ -1,7 +1,8 @@
-//! One question of a process to another and its answer, on a connection of their own at the peers' port. Both prove the cluster's secret.
+//! The transport for node RPC: one request and one response on a separate connection to the peer port.
 //!
-//! It needs no link and no shard, so nodes found a cluster with it; later it carries what an operator asks of another node, and what
-//! plugins and the indexes of search exchange.
+//! Both sides authenticate with the cluster secret. Node RPC needs neither a link nor a shard, so nodes use it to
+//! bootstrap a cluster. After that it carries operator requests to other nodes, and the traffic of plugins and search
+//! indexes.
 
 use super::handshake::{HandshakeError, refusal, unexpected};
 use super::queue::{AbortOnDrop, SendQueue};
@@ -20,18 +21,20 @@ use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RefusalCode};
 use wukong_util::sync::lock;
 
-/// From the connection to the answer, at most.
+/// Timeout for a node RPC, from opening the connection to receiving the response.
 pub const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Questions that wait for whoever answers them; more are refused.
+/// Maximum number of inbound requests that are queued for the handler. Further requests are rejected.
 const QUEUED_REQUESTS_MAX: usize = 64;
 
-/// Questions of other nodes, each with the way back.
+/// The queue of inbound node RPCs. Each item is an encoded request and the sender for its encoded response.
 pub type IncomingRpcs = mpsc::Receiver<(Bytes, oneshot::Sender<Bytes>)>;
 
-/// Why there is no answer.
+/// The reason why a node RPC failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RpcTransportError {
+    /// The two nodes have different cluster secrets.
     SecretMismatch,
+    /// Any other failure, with a description for the operator.
     Failed(String),
 }
 
@@ -39,14 +42,14 @@ impl fmt::Display for RpcTransportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::SecretMismatch => {
-                "the cluster secrets differ. Give all nodes of the cluster the same --cluster-secret"
+                "the cluster secrets differ. Use the same --cluster-secret on all nodes of the cluster"
             }
             Self::Failed(reason) => reason,
         })
     }
 }
 
-/// This process's end of all enquiries.
+/// Sends and accepts the node RPCs of this process.
 pub struct RpcTransport {
     secret: Vec<u8>,
     tls: Option<Arc<Credentials>>,
@@ -55,7 +58,7 @@ pub struct RpcTransport {
 }
 
 impl RpcTransport {
-    /// `seed` is the root of the nonces.
+    /// Creates the transport and its queue of inbound requests. `seed` is the RNG seed for the handshake nonces.
     #[must_use]
     pub fn new(secret: &[u8], seed: &[u8; 32], tls: Option<Arc<Credentials>>) -> (Arc<Self>, IncomingRpcs) {
         let (requests, incoming) = mpsc::channel(QUEUED_REQUESTS_MAX);
@@ -63,7 +66,8 @@ impl RpcTransport {
         (Arc::new(Self { secret: secret.to_vec(), tls, nonce_rng, requests }), incoming)
     }
 
-    /// What it shows to other nodes. Links come to the same port, and need the same.
+    /// Returns the TLS credentials for the peer port, if any. Links use the same port, so they must use the same
+    /// credentials.
     #[must_use]
     pub fn tls(&self) -> Option<Arc<Credentials>> {
         self.tls.clone()
@@ -75,10 +79,10 @@ impl RpcTransport {
         nonce
     }
 
-    /// Asks whoever listens at `addr`.
+    /// Sends `request` to the node at `addr` (`host:port`) and returns the response.
     ///
     /// # Errors
-    /// No answer within `most`.
+    /// Fails if the connection or the authentication fails, or if no response arrives within `time_limit`.
     pub async fn call(&self, addr: &str, request: Bytes, time_limit: Duration) -> Result<Bytes, RpcTransportError> {
         match timeout(time_limit, self.dial_and_call(addr, request)).await {
             Ok(Ok(response)) => Ok(response),
@@ -88,7 +92,7 @@ impl RpcTransport {
                 Err(RpcTransportError::SecretMismatch)
             }
             Ok(Err(error)) => Err(RpcTransportError::Failed(error.to_string())),
-            Err(_) => Err(RpcTransportError::Failed("no answer in time".to_owned())),
+            Err(_) => Err(RpcTransportError::Failed("the request timed out".to_owned())),
         }
     }
 
@@ -100,19 +104,19 @@ impl RpcTransport {
         let (mut stream, our_nonce) = (PeerStream { out: guard.0.clone(), incoming }, self.new_nonce());
         stream.send_handshake(&Handshake::NodeRpc { nonce: our_nonce });
         let Handshake::NodeRpc { nonce } = stream.recv_handshake().await? else {
-            return Err(unexpected("no nonce"));
+            return Err(unexpected("expected a NodeRpc nonce"));
         };
         stream.authenticate_as_dialer(&self.secret, &our_nonce, &nonce).await?;
-        let Handshake::Welcome = stream.recv_handshake().await? else { return Err(unexpected("not a welcome")) };
+        let Handshake::Welcome = stream.recv_handshake().await? else { return Err(unexpected("expected Welcome")) };
         stream.incoming.mark_authenticated();
         stream.out.push([request]);
         recv_message(&mut stream).await
     }
 
-    /// Serves a stream that began as an enquiry with this nonce, to its end.
+    /// Serves an inbound node RPC and then closes the connection. `their_nonce` comes from the stream's first message.
     pub(super) async fn accept(&self, mut stream: PeerStream, conn: &InboundConn, their_nonce: [u8; 32]) {
         if let Ok(Err(error)) = timeout(RPC_TIMEOUT, self.handle_request(&mut stream, conn, their_nonce)).await {
-            tracing::debug!("an enquiry was not answered: {error}");
+            tracing::debug!(%error, "failed to serve node RPC");
             if let HandshakeError::RefusedLocally(refusal) = error {
                 stream.send_handshake(&Handshake::Refused(refusal));
             }
@@ -134,17 +138,21 @@ impl RpcTransport {
         stream.out.set_bytes_max(FRAME_MAX);
         stream.send_handshake(&Handshake::Welcome);
         let (reply_to, response_rx) = oneshot::channel();
-        // A question that finds no room is dropped with its way back, which the next line sees.
+        // If the queue is full, `reply_to` is dropped together with the request, and the next statement fails.
         let _ = self.requests.try_send((recv_message(stream).await?, reply_to));
-        let response = response_rx.await.map_err(|_| HandshakeError::Transport("nobody took it".to_owned()))?;
+        let response = response_rx
+            .await
+            .map_err(|_| HandshakeError::Transport("the request was dropped without a response".to_owned()))?;
         stream.out.push([response]);
         Ok(())
     }
 
-    /// Takes enquiries, and no links, until it is dropped. `places` are those for strangers.
+    /// Serves node RPCs and rejects links until the returned future is dropped. Used while the node is starting.
+    ///
+    /// `unauthenticated_max` is the maximum number of unauthenticated connections.
     ///
     /// # Errors
-    /// The listener cannot be used.
+    /// Fails if the listener cannot be used.
     pub async fn serve_rpc_only(self: Arc<Self>, listener: Listener, unauthenticated_max: usize) -> io::Result<()> {
         let unauthenticated = UnauthenticatedConns::new(unauthenticated_max, AUTH_TIMEOUT, Arc::default());
         let tls = self.tls.clone();
@@ -155,7 +163,7 @@ impl RpcTransport {
                 {
                     return transport.accept(stream, &conn, nonce).await;
                 }
-                stream.send_handshake(&Handshake::Refused(refusal(RefusalCode::Busy, "that node is still starting")));
+                stream.send_handshake(&Handshake::Refused(refusal(RefusalCode::Busy, "the node is still starting")));
                 close_gracefully(stream, &conn, LINGER_TIMEOUT).await;
             });
         });
@@ -175,10 +183,11 @@ async fn recv_message(stream: &mut PeerStream) -> Result<Bytes, HandshakeError> 
         .next()
         .await
         .map_err(HandshakeError::Transport)?
-        .ok_or_else(|| HandshakeError::Transport("it is busy, or stops".to_owned()))
+        .ok_or_else(|| HandshakeError::Transport("the node closed the stream; it is busy or shutting down".to_owned()))
 }
 
-/// The other side ends the stream when it has read all.
+/// Finishes sending, waits up to `time_limit` for the peer to close the stream, and then closes the connection. The
+/// peer closes the stream once it has read everything.
 async fn close_gracefully(mut stream: PeerStream, conn: &InboundConn, time_limit: Duration) {
     stream.out.close();
     let _ = timeout(time_limit, stream.incoming.next()).await;

@@ -1,4 +1,4 @@
-//! What waits to leave on one stream.
+//! The send queue of one stream between two nodes.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use wukong_util::sync::lock;
 
-/// Messages of one stream, bounded in bytes. Whoever pushes never waits; the transport takes as its peer's window allows.
+/// A queue of outbound messages with a byte limit. Pushing never blocks. The transport takes messages as fast as the
+/// peer's flow control window allows.
 #[derive(Debug)]
 pub(super) struct SendQueue {
     state: Mutex<QueueState>,
@@ -15,14 +16,17 @@ pub(super) struct SendQueue {
 #[derive(Debug, Default)]
 struct QueueState {
     messages: VecDeque<Bytes>,
+    /// Total size of `messages` in bytes.
     bytes: usize,
     bytes_max: usize,
     closed: bool,
+    /// Wakes the transport when a message is pushed or the queue is closed.
     waker: Option<Waker>,
 }
 
-/// Ends a dialled stream however its use ends, also when nobody waits for it any more: the transport holds the queue, and keeps the
-/// connection for as long as that is open.
+/// Aborts the send queue of a dialed stream when dropped, including when the task that uses the stream is canceled.
+///
+/// The transport holds its own reference to the queue and keeps the connection open until the queue is closed.
 pub(super) struct AbortOnDrop(pub Arc<SendQueue>);
 
 impl Drop for AbortOnDrop {
@@ -31,13 +35,16 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// What became of pushed messages.
+/// The result of [`SendQueue::push`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PushResult {
+    /// Number of messages that were queued.
     pub accepted: usize,
+    /// Total size in bytes of the messages that were queued.
     pub bytes: usize,
-    /// There was no room, or the stream had ended.
+    /// Number of messages that were dropped because the queue was full or closed.
     pub refused: usize,
+    /// Whether the queue was closed.
     pub closed: bool,
 }
 
@@ -46,14 +53,15 @@ impl SendQueue {
         Arc::new(Self { state: Mutex::new(QueueState { bytes_max, ..QueueState::default() }) })
     }
 
-    /// Changes how many bytes may wait.
+    /// Changes the byte limit. Messages that are already queued are kept.
     pub fn set_bytes_max(&self, bytes_max: usize) {
         lock(&self.state).bytes_max = bytes_max;
     }
 
-    /// Takes messages in order as long as there is room, and wakes the transport once. One message that is larger than the
-    /// whole queue is taken when it is empty. After the first that found no room the others are refused too: a stream has
-    /// losses, but no more holes than necessary.
+    /// Queues messages in order while they fit, and wakes the transport once.
+    ///
+    /// An empty queue accepts one message of any size. Once a message does not fit, the remaining messages of this call
+    /// are dropped too. A stream may lose messages, but this keeps the number of gaps small.
     pub fn push(&self, messages: impl IntoIterator<Item = Bytes>) -> PushResult {
         let mut result = PushResult::default();
         let mut state = lock(&self.state);
@@ -77,7 +85,7 @@ impl SendQueue {
         result
     }
 
-    /// The next message; none after [`close`](Self::close) when nothing is left.
+    /// Polls for the next message. Returns `None` once the queue is closed and empty.
     pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut state = lock(&self.state);
         if let Some(message) = state.messages.pop_front() {
@@ -91,7 +99,7 @@ impl SendQueue {
         Poll::Pending
     }
 
-    /// What waits still leaves, if it can; then the stream ends.
+    /// Closes the queue. The transport still sends the queued messages if it can, and then ends the stream.
     pub fn close(&self) {
         let mut state = lock(&self.state);
         state.closed = true;
@@ -102,7 +110,7 @@ impl SendQueue {
         }
     }
 
-    /// Ends the stream without what waits.
+    /// Discards the queued messages and closes the queue.
     pub fn abort(&self) {
         {
             let mut state = lock(&self.state);

@@ -1,14 +1,14 @@
-//! Counts of what the links did.
+//! Counters for the links between nodes, exported as the `wukongim_peer_*` metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Monotonic counts since the start, written by the links and the reactors.
+        /// Monotonic counters since the process started, updated by the stream tasks and the reactors.
         #[derive(Debug, Default)]
         pub(super) struct PeerCounters { $(pub $name: AtomicU64,)* }
 
-        /// What they were at one instant, each with a stable name.
+        /// A snapshot of the link counters. The field names are stable because they are used as metric names.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct PeerStats { $($(#[$doc])* pub $name: u64,)* }
 
@@ -19,7 +19,7 @@ macro_rules! stats {
         }
 
         impl PeerStats {
-            /// Names and values, in declaration order.
+            /// Returns the name and value of each counter, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
@@ -28,28 +28,33 @@ macro_rules! stats {
 }
 
 stats! {
+    /// Times that a link to another node came up.
     peer_links_up,
+    /// Times that a link to another node went down.
     peer_links_down,
-    /// Attempts to open a link that failed.
+    /// Failed attempts to open a link.
     peer_dials_failed,
-    /// Streams that this side refused.
+    /// Streams that this node rejected during the handshake.
     peer_streams_refused,
-    /// Connections closed because they did not prove in time that they know the secret, sent too much before, or held a place
-    /// that others wanted.
+    /// Unauthenticated connections closed because they timed out, sent too much data, or were evicted.
     peer_unauthenticated_closed,
+    /// Frames queued for sending to other nodes.
     peer_frames_out,
+    /// Bytes of frames queued for sending to other nodes.
     peer_bytes_out,
+    /// Frames received from other nodes and delivered to the shards.
     peer_frames_in,
+    /// Bytes of frames received from other nodes and delivered to the shards.
     peer_bytes_in,
-    /// Frames for a node without an open link: dropped.
+    /// Outbound frames dropped because the link to their node was down.
     peer_frames_without_link,
-    /// Frames of data, bulk and mail streams dropped because too much waited.
+    /// Outbound data, bulk and shard message frames dropped because the send queue was full.
     peer_frames_dropped,
     /// Links closed because the control queue was full.
     peer_control_overflows,
-    /// Links closed because the peer sent what no peer sends.
+    /// Links closed because the peer violated the protocol.
     peer_violations,
-    /// Times a data or bulk stream was not read because too much waited for a shard.
+    /// Times that reading from a stream was paused because a shard's inbox was over its limit.
     peer_reads_paused,
 }
 

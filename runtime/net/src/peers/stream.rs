@@ -1,4 +1,7 @@
-//! The life of one stream after its connection is there: greeting, waiting for its sisters, frames and pings.
+//! Drives one stream of a link from start to end.
+//!
+//! A stream runs the handshake, waits for the link's other streams, and then delivers received frames to the shards.
+//! The control stream also sends pings and detects an unresponsive peer.
 
 use super::handshake::{self, HandshakeError};
 use super::link_manager::{LinkManager, LinkPhase, LinkStream};
@@ -18,16 +21,16 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use wukong_api::ids::{LinkClass, NodeId};
 use wukong_proto::hello::{Handshake, is_transport};
 
-/// Messages handed over together, if so many have arrived.
+/// Maximum number of received messages that are delivered as one batch.
 const BATCH_MESSAGES: usize = 256;
-/// The same in bytes, so that a shard that is behind gets little more than it may have.
+/// A batch is complete once it has this many bytes, so that a slow shard's inbox exceeds its limit only slightly.
 const BATCH_BYTES: usize = 256 * 1024;
-/// How often a stream that rests because a shard is behind looks again.
+/// Interval at which a paused stream checks whether the inboxes are below their limit again.
 const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How a stream ended.
+/// Describes how a stream ended.
 pub(super) struct StreamEnd {
-    /// Its link had been up.
+    /// Whether the stream's link was up before the stream ended.
     pub was_up: bool,
     pub reason: String,
 }
@@ -38,7 +41,7 @@ impl StreamEnd {
     }
 }
 
-/// Opens one stream of a link and serves it to its end.
+/// Opens one stream of a link and serves it until it ends.
 pub(super) async fn dial(
     manager: &Arc<LinkManager>,
     node: NodeId,
@@ -52,7 +55,7 @@ pub(super) async fn dial(
         match timeout(CONNECT_TIMEOUT, wire::dial(addr, manager.admission.tls.as_ref(), class, out.clone())).await {
             Ok(Ok(incoming)) => incoming,
             Ok(Err(reason)) => return StreamEnd::before_link_up(format!("cannot reach {addr}: {reason}")),
-            Err(_) => return StreamEnd::before_link_up(format!("cannot reach {addr}: no answer")),
+            Err(_) => return StreamEnd::before_link_up(format!("cannot reach {addr}: connection timed out")),
         };
     let mut stream = PeerStream { out, incoming };
     match timeout(LINK_SETUP_TIMEOUT, handshake::dial(manager, &mut stream, node, class, link_id)).await {
@@ -64,11 +67,12 @@ pub(super) async fn dial(
             }
         }
         Ok(Err(error)) => refuse(manager, stream, error).await,
-        Err(_) => StreamEnd::before_link_up("the handshake took too long"),
+        Err(_) => StreamEnd::before_link_up("the handshake timed out"),
     }
 }
 
-/// Serves a stream that another node opened, or a stranger. Its connection ends with it.
+/// Serves an inbound stream, which is not authenticated yet, and closes its connection when the stream ends. The stream
+/// is either part of a link or a node RPC.
 pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, conn: Arc<InboundConn>) {
     let started = Instant::now();
     let handshake_result =
@@ -83,9 +87,9 @@ pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, c
                 )
                 .await
             }
-            // A node does that too, with an enquiry that it no longer needs.
+            // Not worth a warning: this also happens when a node cancels a node RPC.
             (Ok(Err(HandshakeError::Transport(reason))), _) => {
-                tracing::debug!("a stream to the peers' port ended before its greeting: {reason}");
+                tracing::debug!(%reason, "stream to the peer port ended before the handshake");
                 stream.out.abort();
                 return conn.close();
             }
@@ -99,7 +103,7 @@ pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, c
             match manager.attach_stream(&info, &stream.out, Some(&Handshake::Welcome)) {
                 Ok(link_stream) => {
                     serve(manager, link_stream, stream.incoming).await;
-                    // The end of the stream has still to leave.
+                    // Give the transport time to send the end of the stream.
                     sleep(LINGER_TIMEOUT).await;
                 }
                 Err(refusal) => {
@@ -114,13 +118,14 @@ pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, c
         }
         Err(_) => {
             stream.out.abort();
-            conn.log_failure("the greeting took too long");
+            conn.log_failure("the handshake timed out");
         }
     }
     conn.close();
 }
 
-/// Tells the other side, and gives it time to hear it.
+/// Ends a stream whose handshake failed. If this node rejected the stream, sends the refusal first and gives the peer
+/// time to read it.
 async fn refuse(manager: &LinkManager, mut stream: PeerStream, error: HandshakeError) -> StreamEnd {
     if let HandshakeError::RefusedLocally(refusal) = &error {
         super::stats::add(&manager.stats.peer_streams_refused, 1);
@@ -133,14 +138,14 @@ async fn refuse(manager: &LinkManager, mut stream: PeerStream, error: HandshakeE
     StreamEnd::before_link_up(error.to_string())
 }
 
-/// From the seat to the end. What arrives before the link is up waits in the stream.
+/// Serves an attached stream until its link ends. The stream is not read until the link is up.
 async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming: Incoming) -> StreamEnd {
     match timeout(LINK_SETUP_TIMEOUT, link_stream.link.wait_until_not(LinkPhase::Connecting)).await {
         Ok(LinkPhase::Up) => {}
-        Ok(_) => return StreamEnd::before_link_up("the link was given up"),
+        Ok(_) => return StreamEnd::before_link_up("the link was closed before it came up"),
         Err(_) => {
-            link_stream.close_link("not all of its streams came");
-            return StreamEnd::before_link_up("not all streams of the link came");
+            link_stream.close_link("timed out waiting for the other streams of the link");
+            return StreamEnd::before_link_up("timed out waiting for the other streams of the link");
         }
     }
     let reason = tokio::select! {
@@ -149,7 +154,7 @@ async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming
         reason = read_loop(manager, &link_stream, &mut incoming) => reason,
     };
     if link_stream.class == LinkClass::ShardMsg {
-        // Whether the process is gone too, the control stream will show.
+        // Request a reset instead of closing the link. If the remote process is gone, the control stream detects it.
         link_stream.request_reset(&reason);
         link_stream.link.wait_until_not(LinkPhase::Up).await;
     }
@@ -157,7 +162,8 @@ async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming
     StreamEnd { was_up: true, reason }
 }
 
-/// Hands over what arrives, and on the control stream pings and listens for life. Returns why it ended.
+/// Delivers received frames to the shards until the stream ends, and returns the reason why it ended. On the control
+/// stream, also sends pings and enforces the keepalive and reset timeouts.
 async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incoming: &mut Incoming) -> String {
     let is_control = link_stream.class == LinkClass::Control;
     let mut ping_timer = interval(PING_INTERVAL);
@@ -172,14 +178,14 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
             batch = next_batch(incoming) => batch,
             _ = ping_timer.tick(), if is_control => {
                 if last_received.elapsed() > KEEPALIVE_TIMEOUT {
-                    return format!("nothing was heard for {} s", KEEPALIVE_TIMEOUT.as_secs());
+                    return format!("nothing received from the peer for {} s", KEEPALIVE_TIMEOUT.as_secs());
                 }
                 if let Some((_, reason)) = link_stream.link.reset_requested.get().filter(|(requested_at, _)| requested_at.elapsed() > KEEPALIVE_TIMEOUT) {
-                    return format!("{reason}, and the other side did not answer");
+                    return format!("{reason}, and the peer did not acknowledge the reset");
                 }
                 pings += 1;
                 if !link_stream.send_ping(pings) {
-                    return "its control queue is full or its stream broke".to_owned();
+                    return "the control queue is full or its stream failed".to_owned();
                 }
                 continue;
             }
@@ -199,12 +205,13 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
             return reason;
         }
         if is_control && manager.max_inbox_bytes() > 2 * manager.limits.inbox_bytes {
-            return "a shard of this node is too far behind".to_owned();
+            return "a shard of this node is overloaded: its inbox is full".to_owned();
         }
     }
 }
 
-/// Back-pressure: data and bulk streams are not read while a shard is far behind; their senders' windows close then.
+/// Waits while any shard's inbox is over its limit. The stream is not read in the meantime, so the sender's flow
+/// control window closes (backpressure).
 async fn wait_for_inbox_capacity(manager: &LinkManager) {
     if manager.max_inbox_bytes() > manager.limits.inbox_bytes {
         super::stats::add(&manager.stats.peer_reads_paused, 1);
@@ -214,13 +221,14 @@ async fn wait_for_inbox_capacity(manager: &LinkManager) {
     }
 }
 
+/// Messages that were received together on one stream.
 struct Batch {
     messages: Vec<Bytes>,
-    /// Why the stream ended after them.
+    /// The reason why the stream ended after these messages. `None` if the stream is still open.
     end_reason: Option<String>,
 }
 
-/// What has arrived, at least one message or the end.
+/// Waits for at least one message or the end of the stream, and returns the available messages up to the batch limits.
 async fn next_batch(incoming: &mut Incoming) -> Batch {
     let mut messages = Vec::new();
     let end_reason = poll_fn(|cx| poll_batch(incoming, cx, &mut messages)).await;
@@ -236,7 +244,7 @@ fn poll_batch(incoming: &mut Incoming, cx: &mut Context<'_>, messages: &mut Vec<
                 messages.push(message);
             }
             Poll::Ready(Some(Err(reason))) => return Poll::Ready(Some(reason)),
-            Poll::Ready(None) => return Poll::Ready(Some("the other side closed the stream".to_owned())),
+            Poll::Ready(None) => return Poll::Ready(Some("the peer closed the stream".to_owned())),
             Poll::Pending if messages.is_empty() => return Poll::Pending,
             Poll::Pending => break,
         }
@@ -244,8 +252,8 @@ fn poll_batch(incoming: &mut Incoming, cx: &mut Context<'_>, messages: &mut Vec<
     Poll::Ready(None)
 }
 
-/// Waits until the node stops.
+/// Waits until shutdown is signaled.
 pub(super) async fn wait_for_shutdown(shutdown: &mut watch::Receiver<bool>) {
-    // The sender gone means the same.
+    // A dropped sender also means shutdown.
     let _ = shutdown.wait_for(|shutdown| *shutdown).await;
 }

@@ -1,4 +1,4 @@
-//! Links over loopback with the real RPC library: two or three processes' worth of them in one test.
+//! Tests links over loopback with the real gRPC transport. Each test runs two or three nodes in one process.
 
 use super::wire::Listener;
 use super::*;
@@ -15,7 +15,7 @@ use wukong_proto::hello::{Handshake, Hello, RefusalCode, WIRE_VERSION_MAX, WIRE_
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "a secret for tests";
 
-/// One process: its links, their thread, and what its one shard got.
+/// The links of one node, their thread, and the inputs that the node's only shard has received.
 struct TestNode {
     peers: Peers,
     inbox: Arc<Inbox>,
@@ -62,7 +62,7 @@ impl TestNode {
         inspect(&inputs)
     }
 
-    /// Waits until this holds for everything that came so far.
+    /// Waits until `condition` holds for the list of all inputs received so far. `description` is the failure message.
     fn wait_for(&self, description: &str, condition: impl Fn(&[Input]) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !self.with_inputs(&condition) {
@@ -79,7 +79,7 @@ impl TestNode {
     }
 
     fn wait_for_link_up(&self) {
-        self.wait_for("no link", |inputs| link_events(inputs).last().is_some_and(|(up, _)| *up));
+        self.wait_for("the link did not come up", |inputs| link_events(inputs).last().is_some_and(|(up, _)| *up));
     }
 
     fn wait_for_error(&self, node: u16, expected: &str) {
@@ -90,7 +90,7 @@ impl TestNode {
             if error.as_ref().is_some_and(|t| t.contains(expected)) {
                 return assert!(status.iter().all(|s| s.up.is_none()));
             }
-            assert!(Instant::now() < deadline, "no trouble with \"{expected}\" but {error:?}");
+            assert!(Instant::now() < deadline, "expected an error that contains \"{expected}\", got {error:?}");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -98,7 +98,7 @@ impl TestNode {
     fn shutdown(&mut self) {
         self.shutdown_tx.send_replace(true);
         if let Some(thread) = self.thread.take() {
-            thread.join().expect("the links do not panic").expect("the listener works");
+            thread.join().expect("the peers thread panicked").expect("the listener failed");
         }
     }
 }
@@ -109,7 +109,7 @@ impl Drop for TestNode {
     }
 }
 
-/// (up, incarnation) in order.
+/// Returns the link events in order, as `(is_up, incarnation)`.
 fn link_events(inputs: &[Input]) -> Vec<(bool, u64)> {
     let extract = |input: &Input| match input {
         Input::PeerUp { peer } => Some((true, peer.incarnation.0)),
@@ -119,7 +119,7 @@ fn link_events(inputs: &[Input]) -> Vec<(bool, u64)> {
     inputs.iter().filter_map(extract).collect()
 }
 
-/// Frame `n` of a class, padded to `size`.
+/// Builds frame number `n` of `class` for shard 0, padded to `size` bytes.
 fn frame(class: LinkClass, n: u32, size: usize) -> Bytes {
     let mut frame = vec![1, class as u8, 0];
     frame.extend_from_slice(&n.to_be_bytes());
@@ -127,7 +127,7 @@ fn frame(class: LinkClass, n: u32, size: usize) -> Bytes {
     frame.into()
 }
 
-/// The numbers of the frames of a class, in order of arrival.
+/// Returns the numbers of the received frames of `class`, in order of arrival.
 fn frame_numbers(inputs: &[Input], class: LinkClass) -> Vec<u32> {
     let extract = |input: &Input| match input {
         Input::PeerFrame { frame, .. } if frame[1] == class as u8 => {
@@ -174,7 +174,7 @@ fn frames_of_each_class_arrive_in_order_in_both_directions() {
         assert_eq!((stats.peer_links_up, stats.peer_frames_dropped), (1, 0));
     }
     let rate = 2.0 * total as f64 / started.elapsed().as_secs_f64();
-    println!("128 B, four streams, both ways: {rate:.0} frames/s in all");
+    println!("128 B, four streams, both directions: {rate:.0} frames/s in total");
 }
 
 #[test]
@@ -185,13 +185,13 @@ fn restarted_process_links_with_new_incarnation() {
     let mut two = TestNode::start(config(2, &[(1, one_addr)]), two);
     one.wait_for_link_up();
     two.shutdown();
-    one.wait_for("no end", |inputs| link_events(inputs).len() == 2);
+    one.wait_for("the link did not go down", |inputs| link_events(inputs).len() == 2);
     let mut restarted = config(2, &[(1, one_addr)]);
     restarted.local.incarnation = Incarnation(6);
     let two = TestNode::start(restarted, cloned_listener);
     two.wait_for_link_up();
-    one.wait_for("not back", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 6)]);
-    // What was sent to the process that is gone is not kept for the new one.
+    one.wait_for("the link did not come up again", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 6)]);
+    // Nothing that was sent to the old process is delivered to the new one.
     two.with_inputs(|inputs| assert_eq!(inputs.len(), 1));
     assert_eq!(one.peers.status()[0].up.map(|p| p.incarnation), Some(Incarnation(6)));
 }
@@ -207,12 +207,13 @@ fn older_incarnation_is_rejected() {
     let mut older = config(2, &[(1, one_addr)]);
     older.local.incarnation = Incarnation(4);
     let two = TestNode::start(older, cloned_listener);
-    one.wait_for_error(2, "start 4 of node 2 comes after its start 5");
+    one.wait_for_error(2, "incarnation 4 of node 2 is older than its known incarnation 5");
     assert!(two.with_inputs(<[Input]>::is_empty));
     assert_eq!(one.with_inputs(link_events), [(true, 5), (false, 5)]);
 }
 
-/// Starts nodes 1 and 2, the second one changed, and waits for both to say why there is no link.
+/// Starts nodes 1 and 2, with `change` applied to the config of node 2. Asserts that node 1 reports an error that
+/// contains `expected`, and that no link comes up.
 fn assert_link_refused(change: impl Fn(&mut PeersConfig), expected: &str) {
     let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
     let mut changed_config = config(2, &[(1, one_addr)]);
@@ -229,12 +230,12 @@ fn misconfigured_peers_are_rejected_with_reason() {
     assert_link_refused(|c| c.secret = b"another secret 123".to_vec(), "the cluster secrets differ");
     assert_link_refused(
         |c| c.local.cluster = 8,
-        "node 1 belongs to cluster 00000000000000000000000000000007 and node 2 to",
+        "node 1 belongs to cluster 00000000000000000000000000000007, but node 2 belongs to",
     );
-    assert_link_refused(|c| c.local.node = NodeId(3), "node 2 was dialled and node 3 answered");
-    assert_link_refused(|c| c.local.node = NodeId(1), "both ends call themselves node 1");
+    assert_link_refused(|c| c.local.node = NodeId(3), "dialed node 2, but node 3 responded");
+    assert_link_refused(|c| c.local.node = NodeId(1), "both ends of the connection have node id 1");
     assert_link_refused(|c| c.local.store = StoreId(1), "nodes 2 and 1 have the same store");
-    assert_link_refused(|c| c.peers.clear(), "node 2 does not know node 1");
+    assert_link_refused(|c| c.peers.clear(), "node 2 has no peer with node id 1");
 }
 
 #[test]
@@ -256,9 +257,9 @@ fn refusal_on_one_stream_closes_all_streams_of_link() {
     let (_shutdown_tx, shutdown) = watch::channel(false);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         tokio::select! {
-            // Nobody expires these strangers, so only the dialling side can end a stream.
+            // No task expires these unauthenticated connections, so only the dialer can end a stream.
             result = wire::serve(two, None, UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default()), on_stream, shutdown) => panic!("{result:?}"),
-            ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all four streams end"),
+            ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all four streams should end"),
         }
     });
 }
@@ -312,7 +313,7 @@ fn copied_store_with_different_node_id_is_rejected() {
     let _three = TestNode::start(copy, three);
     let deadline = Instant::now() + TIMEOUT;
     let error = || one.peers.status()[1].last_error.clone().unwrap_or_default();
-    while !error().contains("is known as node 2, and now node 3 has it") {
+    while !error().contains("belongs to node 2, but node 3 also uses it") {
         assert!(Instant::now() < deadline, "{}", error());
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -327,7 +328,7 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
     small_inbox.limits.inbox_bytes = 1 << 20;
     let two = TestNode::start(small_inbox, two);
     one.wait_for_link_up();
-    // 100 MB of data, which the shard of node 2 does not take.
+    // Send 100 MB of data frames, which the shard of node 2 does not consume.
     let size = 1 << 16;
     for n in 0..1_600 {
         one.peers.send(NodeId(2), LinkClass::Data, frame(LinkClass::Data, n, size));
@@ -335,24 +336,30 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
     }
     let deadline = Instant::now() + TIMEOUT;
     while two.peers.stats().peer_reads_paused == 0 {
-        assert!(Instant::now() < deadline, "it reads on: {:?}", two.peers.stats());
+        assert!(Instant::now() < deadline, "reading was not paused: {:?}", two.peers.stats());
         std::thread::sleep(Duration::from_millis(1));
     }
     let dropped = one.peers.stats().peer_frames_dropped;
-    assert!(dropped > 0, "the sender's queue is bounded");
+    assert!(dropped > 0, "the sender's queue should have overflowed");
     let frames_in_before = two.peers.stats().peer_frames_in;
-    // More than twice the limit would end the link.
-    assert!(two.inbox.peer_bytes_waiting() < (1 << 20) + 5 * size, "{} bytes wait", two.inbox.peer_bytes_waiting());
+    // More than twice the limit would close the link.
+    assert!(
+        two.inbox.peer_bytes_waiting() < (1 << 20) + 5 * size,
+        "{} bytes are queued",
+        two.inbox.peer_bytes_waiting()
+    );
     one.peers.send(NodeId(2), LinkClass::Control, frame(LinkClass::Control, 7, 0));
     one.peers.flush();
     let deadline = Instant::now() + TIMEOUT;
     while two.peers.stats().peer_frames_in == frames_in_before {
-        assert!(Instant::now() < deadline, "control does not get through");
+        assert!(Instant::now() < deadline, "the control frame did not arrive");
         std::thread::sleep(Duration::from_millis(1));
     }
-    // Now the shard goes on: all that was not dropped arrives, in order.
+    // Resume the shard. Every frame that was not dropped arrives, in order.
     let expected = 1_600 - dropped as usize;
-    two.wait_for("the rest", |inputs| frame_numbers(inputs, LinkClass::Data).len() == expected);
+    two.wait_for("the remaining frames did not arrive", |inputs| {
+        frame_numbers(inputs, LinkClass::Data).len() == expected
+    });
     two.with_inputs(|inputs| {
         assert!(frame_numbers(inputs, LinkClass::Data).is_sorted());
         assert_eq!(frame_numbers(inputs, LinkClass::Control), [7]);
@@ -372,13 +379,13 @@ fn full_control_queue_or_frame_for_unknown_shard_closes_link() {
         one.peers.send(NodeId(2), LinkClass::Control, frame(LinkClass::Control, n, 100));
     }
     one.peers.flush();
-    one.wait_for("it did not end and come back", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 5)]);
+    one.wait_for("the link did not reconnect", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 5)]);
     assert_eq!(one.peers.stats().peer_control_overflows, 1);
 
-    two.wait_for("two is not back", |inputs| link_events(inputs).iter().filter(|(up, _)| *up).count() == 2);
+    two.wait_for("node 2 did not reconnect", |inputs| link_events(inputs).iter().filter(|(up, _)| *up).count() == 2);
     two.peers.send(NodeId(1), LinkClass::Data, Bytes::from_static(&[1, 1, 9]));
     two.peers.flush();
-    one.wait_for("a frame for shard 9 was taken", |inputs| link_events(inputs).len() >= 4);
+    one.wait_for("a frame for shard 9 did not close the link", |inputs| link_events(inputs).len() >= 4);
     assert_eq!(one.peers.stats().peer_violations, 1);
 }
 
@@ -399,15 +406,15 @@ fn full_shard_msg_queue_resets_link_and_shutdown_loses_it() {
     (0..100).for_each(|n| one.peers.send(NodeId(2), LinkClass::ShardMsg, frame(LinkClass::ShardMsg, n, 100)));
     one.peers.flush();
     for node in [&mut one, &mut two] {
-        node.wait_for("it was not reset", |inputs| {
+        node.wait_for("the link was not reset", |inputs| {
             link_events(inputs).len() == 3 && link_ends(inputs) == [LinkEnd::Reset]
         });
     }
     drop(two);
-    one.wait_for("it was not lost", |inputs| link_ends(inputs) == [LinkEnd::Reset, LinkEnd::Lost]);
+    one.wait_for("the link was not reported as lost", |inputs| link_ends(inputs) == [LinkEnd::Reset, LinkEnd::Lost]);
 }
 
-/// Not an assertion but a figure: `cargo test --release -p wukong-net single_stream_throughput -- --nocapture`.
+/// A benchmark. Run it with `cargo test --release -p wukong-net single_stream_throughput -- --nocapture`.
 #[test]
 fn single_stream_throughput() {
     let (mut one, two) = start_pair();
@@ -434,7 +441,7 @@ fn single_stream_throughput() {
     }
 }
 
-/// The library's own client panics on such an answer, and a panic ends the node.
+/// Tonic's own gRPC client panics on this response, and a panic would terminate the node.
 #[test]
 fn malformed_grpc_response_is_reported_without_panic() {
     let ((one, one_addr), (fake_listener, fake_addr)) = (bind_listener(), bind_listener());
@@ -456,10 +463,10 @@ fn malformed_grpc_response_is_reported_without_panic() {
         });
     });
     let one = TestNode::start(config(1, &[(2, fake_addr)]), one);
-    one.wait_for_error(2, "the other side closed the stream");
+    one.wait_for_error(2, "the peer closed the stream");
     drop(shutdown_tx);
     server.join().unwrap();
-    // It goes on dialling, so a node that is there now is found.
+    // Node 1 keeps dialing, so it connects once a real node listens on the address.
     let two = TestNode::start(config(2, &[(1, one_addr)]), Listener::bind(fake_addr).unwrap());
     two.wait_for_link_up();
 }

@@ -1,14 +1,14 @@
-//! One operating system thread for all links of a node, as HTTP has one. Under the simulator they are tasks of the node.
+//! The OS thread that runs all links of a node. In the simulator, the links run as tasks of the simulated node instead.
 
 use super::{Listener, Peers, run};
 use std::io;
 use std::thread::JoinHandle;
 use tokio::sync::watch;
 
-/// Runs the links until `stop` becomes true.
+/// Spawns a thread that runs the links until `shutdown` becomes `true`.
 ///
 /// # Errors
-/// No thread or runtime can be made.
+/// Fails if the thread or its tokio runtime cannot be created.
 pub fn spawn(
     peers: Peers,
     listener: Listener,

@@ -1,8 +1,9 @@
-//! Connections at the peers' port that have not proved yet that they know the cluster's secret.
+//! Limits connections to the peer port that have not yet proved that they know the cluster secret.
 //!
-//! Anybody who reaches the port may open one, so they are bounded in number, together and by address, in bytes and in time.
-//! Nobody is refused for that: the one that has waited longest goes. A node proves itself within a few round trips, and from
-//! then on its connection neither counts here nor is closed for others.
+//! Any host that can reach the port can open such a connection. Their number is therefore limited, in total and per
+//! address, and so are their lifetime and the bytes that they may send. At the connection limit, the oldest connection
+//! is evicted instead of rejecting the new one. A real node authenticates within a few round trips. After that, its
+//! connection does not count against the limits and is never evicted.
 
 use super::stats::{PeerCounters, add};
 use std::collections::BTreeMap;
@@ -15,16 +16,16 @@ use wukong_util::sync::lock;
 
 /// The default time that an accepted connection has to prove that it knows the cluster secret.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that may arrive before the proof. A node sends less than 1 KiB.
+/// Maximum number of bytes that a connection may send before it authenticates. A real node sends less than 1 KiB.
 const PRE_AUTH_BYTES_MAX: usize = 16 * 1024;
-/// One address may hold this part of the places.
+/// One address may use at most the total capacity divided by this number.
 const PER_ADDRESS_DIVISOR: usize = 4;
-/// An address is named in the log once in this time.
+/// Failures are logged at most once per address in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Addresses named in the log in that time.
+/// Maximum number of addresses that are logged per [`LOG_INTERVAL`].
 const LOGGED_ADDRESSES_MAX: usize = 64;
 
-/// Who waits.
+/// Tracks the unauthenticated connections of the peer port and enforces their limits.
 #[derive(Debug)]
 pub(super) struct UnauthenticatedConns {
     capacity: usize,
@@ -36,18 +37,20 @@ pub(super) struct UnauthenticatedConns {
 #[derive(Debug, Default)]
 struct TrackerState {
     last_id: u64,
-    /// In the order of their arrival.
+    /// The unauthenticated connections by id, which is their order of arrival.
     waiting: BTreeMap<u64, Arc<InboundConn>>,
+    /// The time of the last log line for each address, for rate limiting.
     logged_at: BTreeMap<IpAddr, Instant>,
 }
 
-/// One connection, from when it was accepted to its end.
+/// The authentication state of one inbound connection, from accept to close.
 #[derive(Debug)]
 pub(super) struct InboundConn {
     tracker: Arc<UnauthenticatedConns>,
     id: u64,
-    /// Who is judged as one: an IPv4 address, or a /64 of IPv6.
+    /// The key for per-address limits: an IPv4 address or an IPv6 /64 prefix.
     source: IpAddr,
+    /// The connection is closed if it has not authenticated by this time.
     deadline: Instant,
     state: Mutex<ConnState>,
 }
@@ -55,7 +58,7 @@ pub(super) struct InboundConn {
 #[derive(Debug, Default)]
 struct ConnState {
     phase: AuthPhase,
-    /// Of the task that serves it.
+    /// Wakes the task that serves the connection when the connection is closed.
     waker: Option<Waker>,
 }
 
@@ -72,7 +75,7 @@ impl Default for AuthPhase {
     }
 }
 
-/// When it is dropped all who wait are closed, since nobody watches their time any more.
+/// Closes all unauthenticated connections when dropped, because no task enforces their timeout afterwards.
 pub(super) struct CloseAllOnDrop<'a>(pub &'a UnauthenticatedConns);
 
 impl Drop for CloseAllOnDrop<'_> {
@@ -83,12 +86,16 @@ impl Drop for CloseAllOnDrop<'_> {
 }
 
 impl UnauthenticatedConns {
-    /// Admits at most `places` unauthenticated connections at a time, each for at most `timeout`.
+    /// Creates a tracker that admits at most `capacity` unauthenticated connections at a time, each for at most
+    /// `timeout`.
     pub fn new(capacity: usize, timeout: Duration, stats: Arc<PeerCounters>) -> Arc<Self> {
         Arc::new(Self { capacity: capacity.max(1), timeout, stats, state: Mutex::default() })
     }
 
-    /// Takes a new connection in. Ends the one that has waited longest if there is no place left, or no part of the address's own.
+    /// Registers a new connection from `ip`.
+    ///
+    /// If the address is at its own limit, evicts the oldest connection of that address. Otherwise, if the tracker is
+    /// full, evicts the oldest connection overall.
     pub fn admit(self: &Arc<Self>, ip: IpAddr, now: Instant) -> Arc<InboundConn> {
         let source = source_network(ip);
         let mut state = lock(&self.state);
@@ -111,23 +118,23 @@ impl UnauthenticatedConns {
         state.waiting.insert(conn.id, conn.clone());
         drop(state);
         if let Some(evicted) = evicted {
-            evicted.evict("others wanted its place");
+            evicted.evict("evicted because there are too many unauthenticated connections");
         }
         conn
     }
 
-    /// Ends those that have had their time. To be called every second or so.
+    /// Closes the connections that have passed their deadline. Must be called about once per second.
     pub fn expire(&self, now: Instant) {
         loop {
             let mut state = lock(&self.state);
             let Some(expired) = state.waiting.first_entry().filter(|first| first.get().deadline <= now) else { return };
             let expired = expired.remove();
             drop(state);
-            expired.evict("it did not prove in time that it knows the cluster's secret");
+            expired.evict("timed out before authenticating with the cluster secret");
         }
     }
 
-    /// Whether the log may name this address again.
+    /// Returns `true` if the rate limit allows a log line for `source`, and counts that line.
     fn should_log(&self, source: IpAddr, now: Instant) -> bool {
         let mut state = lock(&self.state);
         state.logged_at.retain(|_, logged_at| now.duration_since(*logged_at) < LOG_INTERVAL);
@@ -140,7 +147,8 @@ impl UnauthenticatedConns {
 }
 
 impl InboundConn {
-    /// Its node has proved that it knows the secret.
+    /// Records that the peer has proved that it knows the secret, which lifts the limits. A closed connection stays
+    /// closed.
     pub fn mark_authenticated(&self) {
         lock(&self.tracker.state).waiting.remove(&self.id);
         let mut state = lock(&self.state);
@@ -149,7 +157,7 @@ impl InboundConn {
         }
     }
 
-    /// The connection is of no more use.
+    /// Marks the connection as closed and wakes the task that serves it.
     pub fn close(&self) {
         lock(&self.tracker.state).waiting.remove(&self.id);
         let mut state = lock(&self.state);
@@ -167,14 +175,14 @@ impl InboundConn {
         self.close();
     }
 
-    /// Says in the log why there is no link, unless it named the address a short time ago.
+    /// Logs why the connection did not become a link. Rate-limited per address.
     pub fn log_failure(&self, reason: &str) {
         if self.tracker.should_log(self.source, Instant::now()) {
-            tracing::warn!("a connection from {} to the peers' port is no link: {reason}", self.source);
+            tracing::warn!(source = %self.source, %reason, "connection to the peer port failed");
         }
     }
 
-    /// Whether the connection is to be closed. Wakes the task when it is.
+    /// Returns `Ready` if the connection must be closed. Otherwise registers the task to be woken at that point.
     pub fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = lock(&self.state);
         if matches!(state.phase, AuthPhase::Closed) {
@@ -186,7 +194,8 @@ impl InboundConn {
         Poll::Pending
     }
 
-    /// Counts what has arrived. False: it is more than a stranger may send, and the connection ends.
+    /// Counts received bytes. Closes the connection and returns `false` if it is unauthenticated and has exceeded
+    /// [`PRE_AUTH_BYTES_MAX`].
     pub fn on_bytes_received(&self, bytes: usize) -> bool {
         let mut state = lock(&self.state);
         let AuthPhase::Unauthenticated { received_bytes } = &mut state.phase else { return true };
@@ -194,13 +203,14 @@ impl InboundConn {
         let within_limit = *received_bytes <= PRE_AUTH_BYTES_MAX;
         drop(state);
         if !within_limit {
-            self.evict("it sent more than a greeting");
+            self.evict("sent too much data before authenticating");
         }
         within_limit
     }
 }
 
-/// A host on IPv6 has a whole /64 to itself.
+/// Returns the key for per-address limits. IPv6 addresses are reduced to their /64 prefix, because one host typically
+/// controls a whole /64.
 fn source_network(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
@@ -234,7 +244,7 @@ mod tests {
             [true, true, true, false, false]
         );
         assert!(!is_closed(&other));
-        // Written otherwise it is the same address; one /64 is one host.
+        // An IPv4-mapped IPv6 address counts as the IPv4 address, and a /64 prefix counts as one address.
         tracker.admit(ip("::ffff:10.0.0.1"), now);
         assert!(is_closed(&same_source[3]));
         let ipv6 = tracker.admit(ip("2001:db8::1"), now);
@@ -254,7 +264,7 @@ mod tests {
         assert_eq!(conns.iter().filter(|conn| is_closed(conn)).count(), 2);
         assert!(is_closed(&conns[0]) && is_closed(&conns[1]) && !is_closed(&node));
         assert_eq!(tracker.stats.snapshot().peer_unauthenticated_closed, 2);
-        // Who leaves makes room.
+        // Closing a connection frees capacity.
         conns[5].close();
         tracker.admit(host(11), now);
         assert!(!is_closed(&conns[2]));
@@ -277,7 +287,7 @@ mod tests {
         tracker.expire(now);
         assert!(is_closed(&idle) && !is_closed(&late) && !is_closed(&node));
         assert_eq!(lock(&tracker.state).waiting.len(), 1);
-        // An end is not undone by a proof that comes too late.
+        // A late authentication does not reopen a closed connection.
         idle.mark_authenticated();
         assert!(is_closed(&idle));
     }

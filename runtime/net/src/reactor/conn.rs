@@ -1,4 +1,4 @@
-//! One socket: what waits to be written, the WebSocket layer if it has one, and how far its end has come.
+//! The reactor's state for one client socket: its output queue, its protocol layer and its close phase.
 
 use super::proxy_header::ProxyHeaderParser;
 use super::ws;
@@ -15,38 +15,43 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use wukong_api::ids::ConnId;
 use wukong_api::time::Instant;
 
-/// Pieces of one vectored write.
+/// Maximum number of chunks in one vectored write.
 const CHUNKS_PER_WRITE: usize = 64;
-/// A larger queue is given back to the allocator when it runs empty.
+/// An output queue with a larger capacity is deallocated when it becomes empty.
 const IDLE_QUEUE_CAPACITY_MAX: usize = 8;
 
-/// What travels over the socket.
+/// The protocol that is currently being read from a socket.
 pub(super) enum Layer {
-    /// Nothing has arrived yet, or a part of a header of the PROXY protocol.
+    /// The connection has sent nothing yet, or only part of a PROXY protocol header.
     ProxyHeader(Box<ProxyHeaderParser>),
+    /// A TCP client. Bytes pass to and from the state machine unchanged.
     Raw,
-    /// The upgrade request is arriving; the machine does not know this connection yet.
+    /// The WebSocket upgrade request is being received. The state machine does not know the connection yet.
     WsHandshake(Box<ws::Handshake>),
-    /// The decoder is there while a part of a message is.
+    /// An open WebSocket. It holds a decoder only while a message is partially received.
     WebSocket(Option<Box<ws::Decoder>>),
 }
 
-/// How far the end of a connection has come.
+/// The progress of closing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnPhase {
+    /// The connection is not being closed.
     Open,
-    /// Nothing is read any more; what waits is written, then the write side is closed.
+    /// Reading has stopped. The queued output is written, and then the write side is shut down.
     Flushing,
-    /// The write side is closed; what the peer still sends is thrown away until it closes too. Closing at once
-    /// would make the kernel send a reset, which can overtake what was written last.
+    /// The write side is shut down. Input is discarded until the peer closes too.
+    ///
+    /// Closing the socket immediately would make the kernel send a TCP reset, which can cause the peer to lose the data
+    /// that was written last.
     Lingering,
 }
 
-/// Bytes to be written as one unit.
+/// One entry of the output queue.
 struct WriteChunk {
+    /// The WebSocket frame header to write before `body`. Empty for TCP and for the reactor's own output.
     header: ws::EncodedHeader,
     body: Bytes,
-    /// The body is a frame of the machine, which wants its credit back.
+    /// Whether `body` is a frame from the state machine. If so, the written bytes are returned to it as credit.
     returns_credit: bool,
 }
 
@@ -57,35 +62,41 @@ impl WriteChunk {
     }
 }
 
+/// One client socket.
 pub(super) struct Conn {
     pub id: ConnId,
+    /// The client's address. Behind a trusted proxy, this is the address that the proxy reported.
     pub peer: SocketAddr,
     pub layer: Layer,
     pub phase: ConnPhase,
-    /// The machine was told `ConnOpened` and not yet `ConnClosed`.
+    /// Whether the state machine has received `ConnOpened` but not yet `ConnClosed`.
     pub registered: bool,
-    /// On the reactor's list of connections with something new to write.
+    /// Whether the connection is on the reactor's `dirty` list, waiting to be flushed.
     pub dirty: bool,
-    /// On the reactor's list of connections that wait until the machine takes input again.
+    /// Whether the connection is on the reactor's `paused` or `stalled` list, waiting until the state machine accepts
+    /// its input again.
     pub paused: bool,
     stream: MaybeTlsStream,
     key_waker: Arc<KeyWaker>,
     waker: Waker,
-    /// When something was last written.
+    /// The time of the last write to the socket.
     pub last_write: Instant,
     out: VecDeque<WriteChunk>,
-    /// How much of the first piece has been written.
+    /// Number of bytes of the first chunk in `out` that have been written.
     write_offset: usize,
+    /// Whether `out` may hold a pong that has not been written yet.
     pong_pending: bool,
 }
 
-/// What a flush did.
+/// The result of [`Conn::flush`].
 pub(super) struct FlushResult {
-    /// Bytes of the machine's frames that left.
+    /// Number of written bytes that belong to frames from the state machine.
     pub credit: usize,
+    /// Total number of bytes written, including WebSocket headers and control frames.
     pub bytes: usize,
+    /// Number of successful write calls.
     pub writes: u64,
-    /// Empty, the kernel takes no more for now, or the connection broke.
+    /// `Ok(true)` if all output was written, `Ok(false)` if the socket would block, and `Err` if the connection failed.
     pub outcome: io::Result<bool>,
 }
 
@@ -117,19 +128,19 @@ impl Conn {
         }
     }
 
-    /// The machine is still to hear of it.
+    /// Returns `true` if the connection is open but not yet registered with the state machine.
     #[inline]
     pub fn is_in_handshake(&self) -> bool {
         !self.registered && self.phase == ConnPhase::Open
     }
 
-    /// The reactor looks at this connection now.
+    /// Allows the next wake to put the connection on the ready list again. Called before the socket is polled.
     #[inline]
     pub fn rearm(&self) {
         self.key_waker.rearm();
     }
 
-    /// Puts the connection on the ready list, as its socket would.
+    /// Puts the connection on the ready list, as if its socket had become ready.
     #[inline]
     pub fn mark_ready(&self) {
         self.key_waker.mark_ready();
@@ -140,13 +151,14 @@ impl Conn {
         !self.out.is_empty() || self.stream.has_output()
     }
 
-    /// Takes what came behind the header of a proxy, or in its place. Gives it back unless it is for TLS.
+    /// Handles the bytes that were read after the PROXY header, or instead of one. With TLS, passes them to the TLS
+    /// session and returns an empty vector. Without TLS, returns them unchanged.
     #[inline]
     pub fn replay_initial_bytes(&mut self, initial_bytes: Vec<u8>) -> Vec<u8> {
         self.stream.replay_initial_bytes(self.peer.ip(), initial_bytes)
     }
 
-    /// A frame of the machine.
+    /// Queues a frame from the state machine. On a WebSocket, the frame is sent as one message.
     #[inline]
     pub fn push_frame(&mut self, body: Bytes) {
         let header = match self.layer {
@@ -159,7 +171,7 @@ impl Conn {
         }
     }
 
-    /// Bytes of the shell's own.
+    /// Queues bytes that the reactor itself generated, such as an HTTP response or a WebSocket control frame.
     #[inline]
     pub fn push_raw(&mut self, body: impl Into<Bytes>) {
         self.out.push_back(WriteChunk {
@@ -169,7 +181,7 @@ impl Conn {
         });
     }
 
-    /// Answers a ping; while an answer waits to be written, more pings are not answered.
+    /// Queues a pong, unless an earlier pong is still queued. A flood of pings therefore cannot grow the queue.
     pub fn push_pong(&mut self, frame: Vec<u8>) {
         if !self.pong_pending || self.out.is_empty() {
             self.pong_pending = true;
@@ -177,7 +189,8 @@ impl Conn {
         }
     }
 
-    /// Forgets what waits, but for a frame that the client has a part of. What the kernel holds goes with the socket.
+    /// Discards the queued output, except for a partially written frame. Also sets a zero linger time, so that the
+    /// kernel discards its send buffer when the socket is closed.
     pub fn discard_output(&mut self) {
         self.out.truncate(usize::from(self.write_offset > 0));
         self.out.shrink_to_fit();
@@ -185,19 +198,19 @@ impl Conn {
         let _ = self.stream.tcp().set_zero_linger();
     }
 
-    /// Ends the stream of frames with a close frame, if there is such a thing on this connection.
+    /// Queues a WebSocket close frame. Does nothing if the connection is not a WebSocket.
     pub fn push_close(&mut self, code: ws::CloseCode) {
         if let Layer::WebSocket(_) = self.layer {
             self.push_raw(ws::close_frame(code));
         }
     }
 
-    /// Reads once into `buf`. Pending: the waker is set.
+    /// Reads once into `buf`. On `Pending`, the connection's waker is registered.
     #[inline]
     pub fn poll_read(&mut self, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut buf = ReadBuf::new(buf);
         let mut cx = Context::from_waker(&self.waker);
-        // The header of a proxy comes before TLS, and what is thrown away need not be decrypted.
+        // Bypass TLS for the PROXY header, which precedes the TLS handshake, and for input that is only discarded.
         let read = if self.stream.has_tls()
             && (matches!(self.layer, Layer::ProxyHeader(_)) || self.phase == ConnPhase::Lingering)
         {
@@ -212,7 +225,8 @@ impl Conn {
         }
     }
 
-    /// Writes until nothing waits or the kernel takes no more, which sets the waker.
+    /// Writes until the output queue is empty or the socket would block. In the second case, the connection's waker is
+    /// registered.
     pub fn flush(&mut self) -> FlushResult {
         let mut result = FlushResult { credit: 0, bytes: 0, writes: 0, outcome: Ok(true) };
         while !self.out.is_empty() {
@@ -246,7 +260,8 @@ impl Conn {
         result
     }
 
-    /// TLS and the simulated socket deliver nothing before a flush. False: the kernel has not taken all.
+    /// Flushes the stream, because TLS and the simulated socket send data only on a flush. Returns `false` if the
+    /// socket would block.
     #[inline]
     fn flush_stream(&mut self) -> io::Result<bool> {
         let mut cx = Context::from_waker(&self.waker);
@@ -273,13 +288,14 @@ impl Conn {
         }
         let mut cx = Context::from_waker(&self.waker);
         match &slices[..used] {
-            // The kernel takes one buffer faster than a list of one.
+            // A plain write is faster than a vectored write of one buffer.
             [slice] => Pin::new(&mut self.stream).poll_write(&mut cx, slice),
             slices => Pin::new(&mut self.stream).poll_write_vectored(&mut cx, slices),
         }
     }
 
-    /// Takes `n` written bytes off the queue; returns how many of them were the machine's.
+    /// Removes `n` written bytes from the output queue. Returns how many of them belong to frames from the state
+    /// machine.
     fn advance(&mut self, n: usize) -> usize {
         let mut remaining = n;
         let mut credit = 0;
@@ -301,7 +317,7 @@ impl Conn {
         credit
     }
 
-    /// Closes the write side.
+    /// Shuts down the write side of the socket.
     pub fn poll_shutdown(&mut self) -> Poll<io::Result<()>> {
         let mut cx = Context::from_waker(&self.waker);
         Pin::new(&mut self.stream).poll_shutdown(&mut cx)

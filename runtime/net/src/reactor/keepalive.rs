@@ -1,46 +1,50 @@
-//! WebSockets to which nothing was written for a while. Proxies cut off a connection that is silent for a minute, and the clients of
-//! some apps say something once in a minute only: so each gets a ping of the WebSocket protocol before.
+//! Schedules keepalive pings for idle WebSockets.
+//!
+//! Many proxies close a connection that is idle for a minute, and some apps send data only once a minute. The reactor
+//! therefore sends a WebSocket ping when it has written nothing to a connection for [`KEEPALIVE_INTERVAL`].
 
 use std::time::Duration;
 use wukong_api::ids::ConnId;
 use wukong_api::time::Instant;
 
-/// How long a WebSocket may be silent: the shortest limit of common proxies is 30 s.
+/// The default time without a write after which a WebSocket is pinged. The shortest idle timeout of common proxies is
+/// 30 s.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
 
-/// When to look at which connection: a list for each second that may come up, used in turn.
+/// A timer wheel with one-second resolution that schedules the keepalive check of each connection.
 #[derive(Debug)]
 pub struct KeepaliveTimer {
     interval: Duration,
+    /// The connections to check in each second. Indexed by the second modulo the number of buckets.
     buckets: Vec<Vec<ConnId>>,
-    /// The first second that was not looked at.
+    /// The first second whose bucket has not been taken yet.
     next_second: u64,
 }
 
 impl KeepaliveTimer {
-    /// `limit` in whole seconds.
+    /// Creates a timer. `interval` must be a whole number of seconds.
     #[must_use]
     pub fn new(interval: Duration) -> Self {
-        // What is said within a second is known by the end of it.
+        // Two extra buckets: one for the current second, and one because deadlines are rounded up to the next second.
         let bucket_count = interval.as_secs() as usize + 2;
         Self { interval, buckets: vec![Vec::new(); bucket_count], next_second: 0 }
     }
 
-    /// Whether a connection to which something was last written at `wrote` is silent for too long.
+    /// Returns `true` if the keepalive interval has elapsed since `last_write`.
     #[inline]
     #[must_use]
     pub fn is_ping_due(&self, last_write: Instant, now: Instant) -> bool {
         now.since(last_write) >= self.interval
     }
 
-    /// The connection is looked at when it will have been silent for too long, should nothing be written to it.
+    /// Schedules a check of `conn` for one interval after `last_write`, rounded up to the next second.
     pub fn schedule(&mut self, conn: ConnId, last_write: Instant) {
         let due_second = (whole_seconds(last_write + self.interval) + 1).max(self.next_second);
         let bucket = due_second as usize % self.buckets.len();
         self.buckets[bucket].push(conn);
     }
 
-    /// The connections to be looked at now; each has to be watched again.
+    /// Removes and returns the connections whose check is due. The caller must schedule each open connection again.
     pub fn take_due(&mut self, now: Instant) -> Vec<ConnId> {
         let (from, end) = (self.next_second, whole_seconds(now) + 1);
         self.next_second = end.max(from);
@@ -70,7 +74,7 @@ mod tests {
     fn connection_is_due_within_one_second_of_interval() {
         let mut timer = KeepaliveTimer::new(KEEPALIVE_INTERVAL);
         assert!(timer.take_due(at(999)).is_empty());
-        // One in each tenth of a second, as they come.
+        // Add one connection every 100 ms.
         let mut expired = Vec::new();
         for tenth in 10..1_000_u64 {
             let now = at(tenth * 100);
@@ -95,6 +99,10 @@ mod tests {
         assert_eq!(timer.take_due(at(3_600_000)).len(), 5);
         timer.schedule(ConnId(7), at(1_000));
         assert!(timer.take_due(at(3_600_000)).is_empty());
-        assert_eq!(timer.take_due(at(3_601_000)), [ConnId(7)], "what was long over is looked at next");
+        assert_eq!(
+            timer.take_due(at(3_601_000)),
+            [ConnId(7)],
+            "an overdue connection should be due in the next second"
+        );
     }
 }

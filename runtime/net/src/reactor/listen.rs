@@ -1,4 +1,4 @@
-//! Accepting connections, in the two worlds the shell runs in.
+//! Listening sockets for client connections, on the real network and in the simulator.
 
 use crate::tls::Credentials;
 use std::io;
@@ -8,23 +8,28 @@ use std::task::{Context, Poll};
 use tokio::net::{TcpListener, TcpStream};
 use wukong_api::Transport;
 
-/// A listening socket, and what clients speak there.
+/// A client port: a listening socket and the protocol that clients use on it.
 pub struct Port<L = Acceptor> {
+    /// The listening socket.
     pub listener: L,
+    /// Whether clients use TCP or WebSocket.
     pub transport: Transport,
+    /// The TLS credentials, or `None` for a plaintext port.
     pub tls: Option<Arc<Credentials>>,
 }
 
 #[cfg(not(madsim))]
 impl Port<std::net::TcpListener> {
+    /// Registers the listening socket with the current tokio runtime.
+    ///
     /// # Errors
-    /// See [`Acceptor::new`].
+    /// Fails if [`Acceptor::new`] fails.
     pub fn register(self) -> io::Result<Port> {
         Ok(Port { listener: Acceptor::new(self.listener)?, transport: self.transport, tls: self.tls })
     }
 }
 
-/// A listening socket of one reactor.
+/// A listening socket that one reactor polls for new connections.
 pub struct Acceptor {
     #[cfg(not(madsim))]
     listener: TcpListener,
@@ -34,10 +39,10 @@ pub struct Acceptor {
 
 #[cfg(not(madsim))]
 impl Acceptor {
-    /// Must be called within the reactor's runtime.
+    /// Registers `listener` with the current tokio runtime, which must be the reactor's runtime.
     ///
     /// # Errors
-    /// The socket could not be registered with the runtime.
+    /// Fails if the socket cannot be made non-blocking or cannot be registered.
     pub fn new(listener: std::net::TcpListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self { listener: TcpListener::from_std(listener)? })
@@ -50,6 +55,7 @@ impl Acceptor {
 
 #[cfg(madsim)]
 impl Acceptor {
+    /// Wraps a simulated listener.
     #[must_use]
     pub fn new(listener: TcpListener) -> Self {
         Self { accept: sim::accept(Arc::new(listener)) }
@@ -62,7 +68,7 @@ impl Acceptor {
     }
 }
 
-/// The simulated listener can only be awaited.
+/// The simulated listener has no `poll_accept`, so the acceptor stores and polls an `accept` future.
 #[cfg(madsim)]
 mod sim {
     use super::{SocketAddr, TcpListener, TcpStream, io};
@@ -80,14 +86,14 @@ mod sim {
     }
 }
 
-/// The sockets all shards of a node listen on.
+/// Binds the listening sockets for all shards of a node.
 #[cfg(not(madsim))]
 pub mod bind {
     use super::{SocketAddr, io};
     use socket2::{Domain, Protocol, Socket, Type};
     use std::net::TcpListener;
 
-    /// Connections that the kernel holds until they are accepted.
+    /// The listen backlog: the number of connections that the kernel queues until they are accepted.
     const BACKLOG: i32 = 4_096;
 
     fn bind_socket(addr: SocketAddr, reuse_port: bool) -> io::Result<Socket> {
@@ -97,22 +103,25 @@ pub mod bind {
             socket.set_reuse_port(true)?;
         }
         if addr.is_ipv6() {
-            // An unspecified IPv6 address then serves IPv4 too; where that cannot be, IPv6 alone is served.
+            // Let an unspecified IPv6 address accept IPv4 too. If that is not supported, only IPv6 is served.
             let _ = socket.set_only_v6(false);
         }
         socket.bind(&addr.into())?;
         Ok(socket)
     }
 
-    /// `count` sockets that listen on one address; the kernel spreads connections over them.
-    /// With port 0 the first one chooses the port. Returns them and the actual address.
+    /// Binds `count` sockets to the same address, and returns them together with the bound address.
+    ///
+    /// The kernel distributes connections over the sockets (`SO_REUSEPORT`). If the port is 0, all sockets use the port
+    /// that is assigned to the first one.
     ///
     /// # Errors
-    /// The address is in use (also by another process of ours), or may not be bound.
+    /// Fails if the address may not be bound or is in use, including by another instance of this server.
     pub fn listeners(addr: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, SocketAddr)> {
         let reuse_port = count > 1;
         if reuse_port && addr.port() != 0 {
-            // SO_REUSEPORT would let a second server of the same user share the port in silence.
+            // Bind once without SO_REUSEPORT. With that option, a second server of the same user would silently share
+            // the port.
             drop(bind_socket(addr, false)?);
         }
         let mut bound_addr = addr;

@@ -1,8 +1,11 @@
-//! The shell of one shard: a single async function that owns all its sockets and drives the machine.
+//! The event loop of one shard: a single task that owns the shard's client sockets and drives its state machine.
 //!
-//! A turn hands in what arrived (mail, completions, frames of peers, bytes, calls), drains the machine's outputs once, writes once per
-//! connection, and sleeps until the machine's timeout or the next event. There is no task per connection: each socket
-//! has a waker that puts its key on a list ([`crate::ready`]). An idle connection owns no buffer.
+//! Each iteration of the loop is called a *turn*. A turn passes the new inputs to the state machine: shard messages,
+//! storage completions, frames from other nodes, client bytes and API calls. It then drains the outputs, writes to each
+//! connection in one batch, and sleeps until the next timeout or event.
+//!
+//! There is no task per connection. Each socket has a waker that adds its key to a list (see [`crate::ready`]). An idle
+//! connection owns no buffer.
 
 mod conn;
 pub mod keepalive;
@@ -50,133 +53,157 @@ use wukong_util::access::{Origins, TrustedProxies};
 use wukong_util::clock::Clock;
 use wukong_util::log_limiter::LogLimiter;
 
-/// Sockets looked at in one turn; the others follow in the next.
+/// Maximum number of ready sockets that are polled per turn. The others are polled in the next turn.
 const READY_PER_TURN: usize = 512;
-/// API calls handed in per turn.
+/// Maximum number of API calls that are passed to the state machine per turn.
 const CALLS_PER_TURN: usize = 256;
-/// Times that outputs are drained in one turn, because writing or loading gave new inputs.
+/// Maximum number of times that outputs are drained per turn. Writes and loads can produce new inputs, and thus more
+/// outputs.
 const DRAIN_PASSES_MAX: usize = 4;
-/// One buffer per reactor; what was read is copied to its exact size.
+/// Size of the read buffer that all connections of a reactor share. Received bytes are copied into an allocation of
+/// their exact size.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Keys of the listeners on the ready list begin here, above those of all connections.
+/// The ready list key of the first listener. All connection keys are lower.
 const FIRST_LISTENER_KEY: u32 = 1 << 31;
-/// When the rest of many stalled connections is asked about.
+/// Interval between turns while there are more stalled connections than one turn can check.
 const STALLED_RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// The loop looks at its clock at least this often: the runtime's timers stand still while the machine sleeps.
+/// Maximum time between turns. The loop must read its clock regularly because tokio's timers do not advance while the
+/// host is suspended.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// The server's value of [`Parts::handshake_timeout`].
+/// The value of [`ReactorParts::handshake_timeout`] that the server uses.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Told once when the machine halts; must not return.
+/// Called once when a shard's state machine halts after a storage fault. In the server, the callback must not return.
 pub type HaltCallback = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
-/// What a reactor is made of, beside its machine.
+/// The dependencies and settings of a [`Reactor`], except for its state machine.
 pub struct ReactorParts<S> {
+    /// The shard that the reactor runs.
     pub shard: ShardId,
+    /// Executes the state machine's storage reads and writes.
     pub store: S,
+    /// Provides the time that is passed to the state machine.
     pub clock: Clock,
-    /// The inboxes of all shards of the node, by number.
+    /// The inboxes of all shards of the node, indexed by shard id.
     pub inboxes: Vec<Arc<Inbox>>,
+    /// The listener for TCP clients without TLS.
     pub tcp: Acceptor,
+    /// The listener for WebSocket clients without TLS.
     pub websocket: Acceptor,
-    /// The ports with TLS.
+    /// The client ports that use TLS.
     pub tls_ports: Vec<Port>,
-    /// Sockets at one time; beyond it those go that have not logged in, else new ones are closed at once.
+    /// Maximum number of open client sockets. At the limit, a closing or unauthenticated connection is evicted to
+    /// accept a new one. If there is none, the new connection is closed immediately.
     pub sockets_max: usize,
-    /// The web pages that may open a WebSocket; none listed: all.
+    /// The browser origins that may open a WebSocket. An empty list allows all origins.
     pub origins: Arc<Origins>,
-    /// Whose word on a client's address is believed.
+    /// The proxies that are trusted to report a client's address.
     pub proxies: Arc<TrustedProxies>,
-    /// One for all shards of a node.
+    /// The rate-limited log of rejected clients, shared by all shards of the node.
     pub refusal_log: Arc<RefusalLog>,
-    /// A WebSocket to which nothing was written for so long gets a ping.
+    /// The time without a write after which a WebSocket is pinged.
     pub keepalive_interval: Duration,
     /// Time limit for the PROXY header, the TLS handshake and the WebSocket upgrade request together.
     pub handshake_timeout: Duration,
-    /// Links to other nodes; without them frames for these are dropped.
+    /// The links to other nodes. If `None`, frames for other nodes are dropped.
     pub peers: Option<Peers>,
-    /// Without it calls to the outside get no answer.
+    /// Executes hook calls. If `None`, hook calls are dropped and never complete.
     pub hooks: Option<SharedHookSink>,
+    /// Publishes the state machine's lifecycle state whenever it changes.
     pub state: watch::Sender<LifecycleState>,
+    /// Called when the state machine halts.
     pub on_halt: HaltCallback,
 }
 
+/// A client port and the waker that puts it on the ready list.
 struct Listener {
     port: Port,
     key_waker: Arc<KeyWaker>,
     waker: Waker,
 }
 
-/// The loop of one shard.
+/// The event loop of one shard. It drives state machine `M` and executes storage operations with store `S`.
 pub struct Reactor<M, S> {
     shard: ShardId,
     state_machine: M,
     store: S,
     clock: Clock,
+    /// The time at the start of the current turn.
     now: Now,
     inbox: Arc<Inbox>,
     inboxes: Vec<Arc<Inbox>>,
     peers: Option<Peers>,
     hooks: Option<SharedHookSink>,
     inbox_batch: InboxBatch,
-    /// The machine took an input since its outputs were last drained.
+    /// Whether the state machine has received an input since its outputs were last drained.
     needs_drain: bool,
     shutting_down: bool,
     exit: bool,
     state: watch::Sender<LifecycleState>,
     on_halt: HaltCallback,
-    /// Only where the loop has a thread to itself.
+    /// `None` unless the reactor has a dedicated thread, because read batching blocks the thread.
     read_batcher: Option<ReadBatcher>,
 
     listeners: Vec<Listener>,
-    /// No accept before this: file descriptors ran out.
+    /// The time at which accepting resumes after an error such as a lack of file descriptors. `None` if accepting is
+    /// not paused.
     accept_retry_at: Option<Instant>,
-    /// When that was last said.
+    /// The time at which an accept error was last logged.
     accept_error_logged_at: Option<Instant>,
     conns: Slab<Conn>,
     sockets_max: usize,
     origins: Arc<Origins>,
     proxies: Arc<TrustedProxies>,
     refusal_log: Arc<RefusalLog>,
+    /// Number of connections accepted so far. Used to make connection ids unique.
     conn_counter: u64,
     ready: Arc<ReadyList>,
+    /// A reusable buffer for taking the keys from `ready`.
     ready_scratch: Vec<u32>,
+    /// The keys of the ready sockets and listeners that have not been polled yet.
     ready_queue: VecDeque<u32>,
-    /// Sockets and listeners that wait until the machine takes input again.
+    /// The keys of the sockets and listeners that wait until the state machine accepts any input again.
     paused: Vec<u32>,
-    /// Sockets whose bytes the machine does not want for now.
+    /// The connections that are not read because the state machine applies backpressure to them individually.
     stalled: VecDeque<u32>,
+    /// The connections that need a flush.
     dirty: Vec<u32>,
+    /// Bytes written per connection that have not been reported to the state machine as `ConnDrained` yet.
     credits: Vec<(ConnId, u32)>,
     read_buffer: Vec<u8>,
-    /// For the next WebSocket that has none.
+    /// An idle decoder, kept for the next WebSocket that needs one.
     spare_decoder: Option<Box<ws::Decoder>>,
-    /// Deadlines in order: each kind has one duration.
+    /// The handshake deadline of each new connection. The queue is sorted because all entries have the same timeout.
     handshake_deadlines: VecDeque<(Instant, ConnId)>,
     keepalive: KeepaliveTimer,
     handshake_timeout: Duration,
+    /// The deadline of each closing connection. The queue is sorted because all entries have the same timeout.
     close_deadlines: VecDeque<(Instant, ConnId)>,
 
+    /// The response channels of the API calls that the state machine is executing, by call id.
     pending_calls: HashMap<u64, oneshot::Sender<ApiResponse>>,
     last_call_id: u64,
-    /// Effects that completed within the call that started them.
+    /// The results of loads that the store completed synchronously.
     inline_completions: Vec<(OpId, Completion)>,
+    /// The shard messages produced in this turn, indexed by destination shard.
     outgoing_msgs: Vec<Vec<ShardMsg>>,
     timer: Option<Pin<Box<Sleep>>>,
+    /// The time at which `timer` fires.
     timer_deadline: Instant,
     stats: ReactorStats,
-    /// Channels of which the log said that they stopped.
+    /// Rate-limits the log line about a stopped channel, per channel.
     channel_log_limiter: LogLimiter<ChannelKey>,
 }
 
 impl<M: StateMachine, S: Store> Reactor<M, S> {
+    /// Creates a reactor for `state_machine`. It does nothing until [`Self::run`] is awaited.
     #[must_use]
     pub fn new(state_machine: M, parts: ReactorParts<S>) -> Self {
         let ready = Arc::new(ReadyList::default());
         let new_listener = |(key, port)| {
             let key_waker = KeyWaker::new(key, &ready);
-            // Looked at in the first turn.
+            // Poll the listener in the first turn.
             key_waker.mark_ready();
             Listener { port, waker: Waker::from(key_waker.clone()), key_waker }
         };
@@ -232,7 +259,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// The loop has this thread to itself, and may let it sleep.
+    /// Declares that the reactor is the only user of the current thread. This enables read batching, which blocks the
+    /// thread for short periods.
     #[must_use]
     pub fn with_dedicated_thread(mut self) -> Self {
         self.read_batcher = Some(ReadBatcher::new(self.now.mono));
@@ -240,11 +268,12 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self
     }
 
-    /// Runs until [`Control::Exit`].
+    /// Runs the event loop until it receives [`Control::Exit`].
     pub async fn run(mut self) {
         poll_fn(|cx| self.turn(cx)).await;
     }
 
+    /// Runs one iteration of the event loop. Returns `Ready` when the loop must exit.
     fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.inbox.register_waker(cx.waker());
         self.ready.register_waker(cx.waker());
@@ -268,7 +297,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             self.flush_dirty();
             self.process_results();
         }
-        // A shard that had stopped and has something to write again says so before anybody can act on its mail.
+        // A shard that had reported `stopped` may have new data to write. Publish that before other shards can act on
+        // its shard messages.
         if self.state.borrow().stopped {
             self.publish_state();
         }
@@ -284,13 +314,13 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         Poll::Pending
     }
 
-    /// Whether this turn looks at the sockets.
+    /// Returns `true` if this turn should poll the sockets.
     fn should_poll_sockets(&mut self) -> bool {
         let now = self.now.mono;
         self.read_batcher.as_mut().is_none_or(|read_batcher| read_batcher.start_turn(now)) || self.has_pending_sockets()
     }
 
-    /// How long to let things gather, if the loop is busy and nothing else is to be done at once.
+    /// Returns how to wait for more reads to accumulate, or `None` if the reactor is not batching reads.
     fn batch_wait(&mut self) -> Option<BatchWait> {
         let (now, total_reads) = (self.clock.now().mono, self.stats.socket_reads);
         self.read_batcher.as_mut()?.end_turn(now, total_reads)
@@ -322,7 +352,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 Control::Limits(limits) => self.handle(Input::Limits(limits)),
                 Control::Exit => self.exit = true,
                 Control::Metrics(reply_to) => {
-                    // Whoever asked may have gone.
+                    // The requester may have stopped waiting.
                     let _ = reply_to.send(self.metrics());
                 }
                 Control::Timeline(from, reply_to) => drop(reply_to.send(self.state_machine.timeline(from))),
@@ -362,7 +392,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Takes every output of the machine and starts what it asks for.
+    /// Takes all outputs of the state machine and executes them.
     fn drain_outputs(&mut self) {
         self.needs_drain = false;
         while let Some(output) = self.state_machine.poll_output() {
@@ -378,7 +408,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 }
                 Output::ApiResponse { call, response } => {
                     if let Some(reply_to) = self.pending_calls.remove(&call.0) {
-                        // The caller may have given up.
+                        // The caller may have stopped waiting.
                         let _ = reply_to.send(response);
                     }
                 }
@@ -402,7 +432,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Credits and completions that the last pass gave.
+    /// Passes the write credits and synchronous completions of the last drain pass to the state machine.
     fn process_results(&mut self) {
         let mut credits = std::mem::take(&mut self.credits);
         for (conn, bytes) in credits.drain(..) {
@@ -416,7 +446,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.inline_completions = inline_completions;
     }
 
-    /// Hands over what this turn wrote to other shards and other nodes, each once.
+    /// Sends this turn's shard messages and peer frames, as one batch per destination.
     fn flush_outgoing(&mut self) {
         for (inbox, msgs) in self.inboxes.iter().zip(&mut self.outgoing_msgs) {
             inbox.push_shard_msgs(self.shard, msgs);
@@ -429,24 +459,27 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
     fn log_observation(&mut self, observation: &Observation) {
         let shard = self.shard.0;
         match observation {
-            Observation::Ready => tracing::info!(shard, "the shard serves"),
+            Observation::Ready => tracing::info!(shard, "shard is ready"),
             Observation::Halted { fault } => {
-                tracing::error!(shard, "{fault}: the shard makes no further promise");
+                tracing::error!(shard, %fault, "shard halted after a storage fault; it acknowledges no more writes");
                 (self.on_halt)(self.shard, *fault);
             }
-            Observation::StoreFailed { fault } => tracing::error!(shard, "{fault}"),
+            Observation::StoreFailed { fault } => tracing::error!(shard, %fault, "storage operation failed"),
             Observation::ShardLinkFailed { node, fault } => {
-                tracing::warn!(shard, node = node.0, ?fault, "mail cannot go on: the link is opened anew")
+                tracing::warn!(shard, node = node.0, ?fault, "shard link failed; resetting the link to the node")
             }
             Observation::SlotRestored { slot, applied, .. } => {
-                tracing::info!(shard, slot = slot.0, applied, "a slot took a snapshot of its leader");
+                tracing::info!(shard, slot = slot.0, applied, "slot installed a snapshot from its leader");
             }
             Observation::ChannelStopped { channel, fault } => {
                 if self.channel_log_limiter.should_log(channel.clone(), std::time::Instant::now()) {
                     let (id, kind) = (&channel.id, channel.kind);
                     tracing::error!(
                         shard,
-                        "channel {id} (type {kind}) refuses everything for now, because of its rows on disk: {fault}"
+                        channel = %id,
+                        channel_type = %kind,
+                        %fault,
+                        "failed to read channel data; rejecting requests for this channel until it can be read"
                     );
                 }
             }
@@ -458,18 +491,18 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 self.log_refusal(*conn, RefusalCause::InvalidHandshake, (*description).to_owned())
             }
             Observation::SlotStopped { slot, reason } => {
-                tracing::error!(shard, slot = slot.0, "a slot stopped: {reason}")
+                tracing::error!(shard, slot = slot.0, %reason, "slot stopped")
             }
             Observation::FeedHealthChanged { .. }
             | Observation::InterceptorHealthChanged { .. }
             | Observation::DeadLetter { .. } => {
                 self.hooks.iter().for_each(|sink| sink.log_observation(self.shard, observation));
             }
-            other => tracing::debug!(shard, "{other:?}"),
+            other => tracing::debug!(shard, observation = ?other, "state machine observation"),
         }
     }
 
-    /// Says in the log why somebody did not get in.
+    /// Reports a rejected client to the refusal log. Does nothing if the connection is already gone.
     fn log_refusal(&self, conn: ConnId, cause: RefusalCause, details: String) {
         if let Some(index) = self.conn_index(conn) {
             let peer = self.conns[index as usize].peer.ip();
@@ -477,7 +510,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Tells the world outside when the machine became ready, ceased to be, or has stopped.
+    /// Publishes the state machine's lifecycle state if it has changed.
     fn publish_state(&self) {
         let (published, state) = (*self.state.borrow(), self.state_machine.state());
         if state != published {
@@ -496,7 +529,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         metrics
     }
 
-    /// A page of who is connected: short, so that nobody waits for it.
+    /// Returns one page of authenticated connections. Pages are small so that building one does not delay the loop.
     fn connections(&self, from: usize) -> ConnPage {
         let end = from.saturating_add(CONNS_PER_PAGE);
         let now = self.now.mono;
@@ -510,14 +543,16 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         ConnPage { rows, next: (end < self.conns.capacity()).then_some(end) }
     }
 
-    /// There are sockets that the turn before did not come to, or that may go on.
+    /// Returns `true` if ready sockets are left over from the previous turn, or if paused or stalled sockets can
+    /// resume.
     fn has_pending_sockets(&self) -> bool {
         !self.ready_queue.is_empty()
             || self.state_machine.wants_input() && !self.paused.is_empty()
             || self.has_resumable_stalled()
     }
 
-    /// The next instant at which this loop has something to do of its own accord; now when it has already.
+    /// Returns the time at which the loop must run again even without an event. Returns the current time if work is
+    /// already pending.
     fn next_deadline(&self) -> Instant {
         if self.needs_drain
             || self.has_pending_sockets()
@@ -541,7 +576,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         .unwrap_or(Instant::NEVER)
     }
 
-    /// Sees to it that the loop runs again when it must.
+    /// Arranges for the loop to be woken at its next deadline.
     fn schedule_wakeup(&mut self, cx: &mut Context<'_>) {
         let now = self.now.mono;
         let deadline = self.next_deadline();
@@ -551,7 +586,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
         let deadline = deadline.min(now + SLEEP_MAX);
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(SLEEP_MAX)));
-        // A timer that fires too early does no harm: it is moved only when it would be late, or has fired.
+        // An early wake-up is harmless, so reset the timer only if it would fire too late or has already fired.
         if deadline < self.timer_deadline || self.timer_deadline <= now {
             timer.as_mut().reset(tokio::time::Instant::now() + deadline.since(now));
             self.timer_deadline = deadline;

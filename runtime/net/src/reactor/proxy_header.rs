@@ -1,5 +1,7 @@
-//! The header of the PROXY protocol, versions 1 and 2, with which a proxy begins a connection to say whose it is
-//! (haproxy.org, proxy-protocol.txt). Whether it is believed is not decided here.
+//! Parses the PROXY protocol header, versions 1 and 2 (haproxy.org, `proxy-protocol.txt`).
+//!
+//! A proxy sends this header at the start of a connection to report the client's address. The caller decides whether to
+//! trust it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
@@ -7,38 +9,46 @@ use wukong_api::Transport;
 
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// A line of version 1, with its end.
+/// Maximum length of a version 1 header, including the final CRLF.
 const V1_LINE_BYTES_MAX: usize = 107;
-/// A header of version 2, with all that proxies add to the addresses. It counts beside what a stranger may send.
+/// Maximum length of a version 2 header, including the extensions (TLVs) after the addresses. The header does not count
+/// against the byte limit for unauthenticated connections.
 const V2_HEADER_BYTES_MAX: usize = 1_024;
 
-/// What the first bytes of a connection are.
+/// The result of parsing the first bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Header {
-    /// They may still become a header.
+    /// The bytes may be the start of a header. More are needed.
     Partial,
-    /// The client itself speaks.
+    /// There is no header. The bytes are client data.
     Absent,
-    /// No address: the proxy speaks for itself, as in a health check, or does not know.
+    /// A valid header.
     Complete {
+        /// The length of the header in bytes.
         length: usize,
+        /// The client's address. `None` if the proxy does not know it, or opened the connection for itself, for example
+        /// for a health check.
         client: Option<SocketAddr>,
     },
+    /// A malformed header, with the reason for the log.
     Invalid(&'static str),
 }
 
-/// The beginning of a connection, until it is known whether it has a header.
+/// Buffers the first bytes of a connection until it is known whether they contain a header.
 #[derive(Debug)]
 pub(super) struct ProxyHeaderParser {
+    /// The protocol that follows the header.
     pub transport: Transport,
     received: Vec<u8>,
 }
 
+/// The result of [`ProxyHeaderParser::feed`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParseProgress {
     NeedMore,
-    /// What the header says of the client's address, and what came behind it.
+    /// Parsing is complete. Holds the client's address, if a header reported one, and the bytes after the header.
     Done(Option<SocketAddr>, Vec<u8>),
+    /// The header is malformed. Holds the reason for the log.
     Invalid(&'static str),
 }
 
@@ -72,7 +82,7 @@ fn parse_v1(bytes: &[u8]) -> Header {
     let line = &bytes[..bytes.len().min(V1_LINE_BYTES_MAX)];
     let Some(end) = line.windows(2).position(|pair| pair == b"\r\n") else {
         let too_long = bytes.len() >= V1_LINE_BYTES_MAX;
-        return if too_long { Header::Invalid("its line does not end") } else { Header::Partial };
+        return if too_long { Header::Invalid("the version 1 line is too long") } else { Header::Partial };
     };
     let fields: Vec<&str> = std::str::from_utf8(&line[..end]).unwrap_or_default().split(' ').collect();
     let client = match fields[..] {
@@ -87,11 +97,11 @@ fn parse_v1(bytes: &[u8]) -> Header {
     };
     match client {
         Ok(client) => Header::Complete { length: end + 2, client },
-        Err(()) => Header::Invalid("its line cannot be read"),
+        Err(()) => Header::Invalid("the version 1 line is malformed"),
     }
 }
 
-/// Both ends have to be right; the client's is wanted.
+/// Returns the source address. The destination address must be valid too.
 fn parse_client_addr<I: FromStr + Into<IpAddr>>(
     src_ip: &str,
     dst_ip: &str,
@@ -113,13 +123,13 @@ fn parse_v2(bytes: &[u8]) -> Header {
     let payload_len = usize::from(u16::from_be_bytes([*high, *low]));
     let length = V2_SIGNATURE.len() + 4 + payload_len;
     if version_command >> 4 != 2 || version_command & 0xF > 1 {
-        return Header::Invalid("its version or its command is not known");
+        return Header::Invalid("unknown version or command");
     }
     if length > V2_HEADER_BYTES_MAX {
-        return Header::Invalid("it is longer than 1 KiB");
+        return Header::Invalid("the header is longer than 1 KiB");
     }
     let Some(payload) = rest.get(..payload_len) else { return Header::Partial };
-    // The client's address, the proxy's, the client's port.
+    // The address block holds the source IP, the destination IP, the source port and the destination port.
     let client = match (version_command & 0xF, family >> 4) {
         (0, _) | (_, 0 | 3) => Ok(None),
         (_, 1) => payload
@@ -135,7 +145,7 @@ fn parse_v2(bytes: &[u8]) -> Header {
     };
     match client {
         Ok(client) => Header::Complete { length, client },
-        Err(()) => Header::Invalid("its addresses cannot be read"),
+        Err(()) => Header::Invalid("malformed address block"),
     }
 }
 
@@ -153,7 +163,10 @@ mod tests {
         for (n, chunk) in chunks.iter().enumerate() {
             match parser.feed(chunk) {
                 ParseProgress::NeedMore => {
-                    assert!(parser.received.len() < V2_HEADER_BYTES_MAX, "more is held than a header may have")
+                    assert!(
+                        parser.received.len() < V2_HEADER_BYTES_MAX,
+                        "buffered more bytes than the maximum header size"
+                    )
                 }
                 ParseProgress::Done(client, mut rest) => {
                     rest.extend(chunks[n + 1..].concat());
@@ -224,7 +237,7 @@ mod tests {
             v2_header(0x21, 0x11, &ipv4[..11]),
             v2_header(0x21, 0x21, &ipv6[..35]),
             v2_header(0x21, 0x41, &ipv6),
-            // By its head alone.
+            // Too long. The fixed 16-byte prefix is enough to reject it.
             v2_header(0x21, 0x11, &[0; 2_000])[..16].to_vec(),
         ] {
             assert!(matches!(parse_chunks(&[&header]), ParseProgress::Invalid(_)), "{header:?}");
@@ -238,7 +251,7 @@ mod tests {
         }
     }
 
-    /// A header and what follows it.
+    /// Generates a valid header followed by random bytes. Returns the bytes and the client address in the header.
     fn generate_stream(rng: &mut FuzzRng) -> (Vec<u8>, Option<SocketAddr>) {
         let (port, rest) = (rng.u64() as u16, rng.bytes(50));
         let ip: IpAddr = match rng.below(2) {
@@ -273,7 +286,8 @@ mod tests {
                 "{unsplit:?}"
             );
             assert_eq!(parse_chunks(&rng.split_randomly(&stream)), unsplit);
-            // Spoiled, it is something else; how it is cut still makes no difference.
+            // A corrupted stream may parse differently, but the result still must not depend on how the stream is
+            // split.
             rng.corrupt(&mut stream);
             let unsplit = parse_chunks(&[&stream]);
             assert_eq!(parse_chunks(&rng.split_randomly(&stream)), unsplit, "{stream:?}");

@@ -1,6 +1,8 @@
-//! A busy reactor lets what its clients send gather: it looks at the sockets only when some time has passed since the last look, so that
-//! messages share a look, a turn, a batch for the disk and its sync. What the disk or another shard has done is handed on meanwhile. Where
-//! little happens nothing waits.
+//! Batches socket reads under load.
+//!
+//! A busy reactor polls its sockets only at a fixed interval. The messages that arrive in between then share one poll,
+//! one turn, one write batch and one disk sync. Storage completions and shard messages are still processed immediately,
+//! unless the thread is saturated. Under light load nothing is delayed.
 
 use std::pin::pin;
 use std::task::Context;
@@ -8,43 +10,51 @@ use std::thread;
 use std::time::Duration;
 use wukong_api::time::Instant;
 
-/// Time between two looks of a busy reactor.
+/// Interval between the socket polls of a busy reactor.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(1_800);
-/// How busy it is, is judged so often.
+/// Length of the window over which the load is measured.
 const LOAD_WINDOW: Duration = Duration::from_millis(20);
-/// Reads of sockets in a window from which on a reactor is busy. A message to one person is two of them; the RECVACK is the second.
+/// A reactor becomes busy at this many socket reads per window. A message to one user causes two reads: the SEND and
+/// the RECVACK.
 const BUSY_ENTER_READS: u64 = 100;
-/// Once it is, this many keep it so.
+/// A busy reactor stays busy until the socket reads per window fall below this number.
 const BUSY_EXIT_READS: u64 = 70;
-/// A rest that is shorter than this costs more than it brings.
+/// Shorter waits are skipped, because they cost more than they save.
 const WAIT_MIN: Duration = Duration::from_micros(100);
 
-/// When a reactor looks at its sockets.
+/// Measures a reactor's load and decides when the reactor polls its sockets.
 #[derive(Debug)]
 pub struct ReadBatcher {
-    /// The last look, and whether this turn has one.
+    /// The time of the last socket poll.
     last_poll: Instant,
+    /// Whether the current turn polls the sockets.
     polled_this_turn: bool,
-    /// When the window began, and how many reads there had been.
+    /// The start of the current load window.
     window_start: Instant,
+    /// The reactor's total number of socket reads at `window_start`.
     reads_at_window_start: u64,
-    /// Since when the thread has nothing to do, and how long it had nothing in this window.
+    /// The end of the last turn.
     idle_since: Instant,
+    /// Total time between turns in the current window.
     idle_time: Duration,
+    /// Whether reads are being batched.
     busy: bool,
+    /// Whether the thread was idle for less than a quarter of the last window.
     saturated: bool,
 }
 
-/// What a busy reactor does after a turn.
+/// How a busy reactor waits after a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchWait {
-    /// Nothing for so long, unless the inbox has something.
+    /// Park the thread for this long. New input in the inbox ends the wait early.
     Park(Duration),
-    /// It works nearly all the time, and saves turns: what the inbox has gathers, too.
+    /// Sleep for this long, even if the inbox gets new input. Used when the thread is saturated, so that inbox input is
+    /// batched too and fewer turns are needed.
     Sleep(Duration),
 }
 
 impl ReadBatcher {
+    /// Creates a batcher that is not busy. Its first load window starts at `now`.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
         Self {
@@ -59,7 +69,7 @@ impl ReadBatcher {
         }
     }
 
-    /// At the beginning of each turn: whether it is time for a look, which then counts as done.
+    /// Starts a turn. Returns `true` if the turn must poll the sockets, and records that poll.
     #[inline]
     pub fn start_turn(&mut self, now: Instant) -> bool {
         self.idle_time += now.since(self.idle_since);
@@ -70,12 +80,14 @@ impl ReadBatcher {
         self.polled_this_turn
     }
 
-    /// After a turn: how long to rest, if the reactor is busy. There were so many `reads` since the start.
+    /// Ends a turn. Returns how to wait for the next poll, or `None` if the reactor is not busy. `total_reads` is the
+    /// number of socket reads since the reactor started.
     #[inline]
     pub fn end_turn(&mut self, now: Instant, total_reads: u64) -> Option<BatchWait> {
         self.idle_since = now;
         let elapsed = now.since(self.window_start);
-        // Sockets that are ready ring once: a loop that did not look must not go to sleep for good.
+        // Leave the busy state only in a turn that polled the sockets. A ready socket wakes the task only once, so a
+        // loop that skipped the poll must not sleep until the next wake-up.
         if elapsed >= LOAD_WINDOW && self.polled_this_turn {
             let reads_per_window = (total_reads - self.reads_at_window_start) * LOAD_WINDOW.as_micros() as u64
                 / elapsed.as_micros() as u64;
@@ -88,7 +100,8 @@ impl ReadBatcher {
     }
 }
 
-/// Rests, but not for longer than `most`, and has the runtime look at the sockets before the next turn.
+/// Blocks the thread as `wait` specifies, for at most `max_wait`. Then yields, so that tokio polls for I/O events
+/// before the next turn.
 #[inline]
 pub fn wait_for_batch(cx: &mut Context<'_>, wait: BatchWait, max_wait: Duration) {
     match wait {
@@ -96,7 +109,7 @@ pub fn wait_for_batch(cx: &mut Context<'_>, wait: BatchWait, max_wait: Duration)
         BatchWait::Sleep(duration) if duration.min(max_wait) >= WAIT_MIN => thread::sleep(duration.min(max_wait)),
         _ => {}
     }
-    // Pending at the first call; it sees to the wake-up.
+    // The first poll of `yield_now` returns `Pending` and schedules the wake-up.
     let _ = pin!(tokio::task::yield_now()).poll(cx);
 }
 
@@ -111,8 +124,8 @@ mod tests {
     }
 
     impl TestLoop {
-        /// 200 turns of 100 microseconds that begin so many after each other, with `reads` each. Returns how often there was a look, and the
-        /// last rest.
+        /// Runs 200 turns that take 100 microseconds each and start `interval_micros` apart. Returns the number of
+        /// socket polls and the wait after the last turn.
         fn run_turns(&mut self, interval_micros: u64, reads_per_turn: u64) -> (u32, Option<BatchWait>) {
             let (mut polls, mut wait) = (0, None);
             for _ in 0..200 {
@@ -120,7 +133,7 @@ mod tests {
                 polls += u32::from(polled);
                 self.total_reads += reads_per_turn;
                 wait = self.batcher.end_turn(self.now + Duration::from_micros(100), self.total_reads);
-                // Whoever goes to sleep for good has seen all sockets: those that wait ring only once.
+                // A turn that skipped the poll must return a wait, because a ready socket wakes the task only once.
                 assert!(polled || wait.is_some());
                 self.now = self.now + Duration::from_micros(interval_micros);
             }
@@ -132,17 +145,17 @@ mod tests {
     fn only_busy_reactor_batches_reads() {
         let now = Instant(1_000_000_000);
         let mut test_loop = TestLoop { batcher: ReadBatcher::new(now), now, total_reads: 0 };
-        // 1,000 messages a second, each read alone, and their RECVACKs.
+        // 1,000 messages per second plus their RECVACKs, each read separately.
         assert_eq!(test_loop.run_turns(500, 1), (200, None));
-        // 5,000 of them: after 20 ms every fourth turn looks at the sockets.
+        // 5,000 messages per second: after 20 ms, only every fourth turn polls the sockets.
         let (polls, wait) = test_loop.run_turns(500, 5);
         assert!(matches!(wait, Some(BatchWait::Park(_))) && (50..100).contains(&polls), "{polls}, {wait:?}");
-        // Hardly any time is left between the turns.
+        // The thread is saturated: there is almost no idle time between turns.
         assert!(matches!(test_loop.run_turns(125, 5).1, Some(BatchWait::Sleep(_))));
-        // Somewhat less than 5,000 goes on so; a trickle does not.
+        // The reactor stays busy slightly below the entry threshold, but not under light load.
         assert!(matches!(test_loop.run_turns(2_000, 8).1, Some(BatchWait::Park(_))));
         assert_eq!(test_loop.run_turns(2_000, 2).1, None);
-        // It ends between two looks.
+        // The load stops between two polls.
         assert!(test_loop.run_turns(300, 5).1.is_some());
         assert_eq!(test_loop.run_turns(300, 0).1, None);
     }

@@ -1,4 +1,5 @@
-//! What arrived on a socket: the header of a proxy, bytes for the machine, an upgrade request, WebSocket frames.
+//! Handles the bytes read from a client socket: the PROXY header, the WebSocket upgrade request, WebSocket frames, and
+//! data for the state machine.
 
 use super::conn::Layer;
 use super::proxy_header::ParseProgress;
@@ -10,6 +11,8 @@ use std::net::SocketAddr;
 use wukong_api::{CloseCause, Input, Transport};
 
 impl<M: StateMachine, S: Store> Reactor<M, S> {
+    /// Processes received bytes according to the connection's protocol layer. `unauthenticated` selects the lower
+    /// WebSocket message size limit.
     pub(super) fn on_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
         let conn = &mut self.conns[index as usize];
         let id = conn.id;
@@ -29,7 +32,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                     self.log_refusal(
                         id,
                         RefusalCause::InvalidHandshake,
-                        format!("the header of the PROXY protocol: {reason}"),
+                        format!("invalid PROXY protocol header: {reason}"),
                     );
                     self.remove_conn(index, CloseCause::Transport);
                 }
@@ -58,7 +61,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// It is known whose connection this is, and that of a TCP client can be opened.
+    /// Moves the connection past the PROXY header stage. `client` is the address in the header, and is used only if the
+    /// sender is a trusted proxy. A TCP connection is now registered with the state machine.
     fn on_client_addr_known(&mut self, index: u32, transport: Transport, client: Option<SocketAddr>) {
         let conn = &mut self.conns[index as usize];
         if let Some(client) = client.filter(|_| self.proxies.trusts(conn.peer.ip())) {
@@ -76,7 +80,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// The connection keeps the decoder only if it holds a part of a message; else the next connection uses it.
+    /// Decodes WebSocket frames. The connection keeps the decoder only if a message is incomplete. Otherwise the
+    /// decoder is reused for the next connection.
     fn on_websocket_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
         let conn = &mut self.conns[index as usize];
         let id = conn.id;
@@ -88,11 +93,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             had_event = true;
             match event {
                 Event::Data(payload) => {
-                    // The payload shares the decoder's buffer, which the machine must not hold on to.
+                    // Copy the payload, so that the state machine does not keep the decoder's buffer alive.
                     let bytes = Bytes::copy_from_slice(&payload);
                     self.handle(Input::ConnReceived { conn: id, bytes });
                 }
-                // No bytes for the machine, but a sign of life, which its idle timer wants to know of.
+                // An empty input resets the state machine's idle timer.
                 Event::Pong => self.handle(Input::ConnReceived { conn: id, bytes: Bytes::new() }),
                 Event::Ping(pong) => {
                     self.conns[index as usize].push_pong(pong);
@@ -112,7 +117,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             }
         }
         if !had_event && !bytes.is_empty() {
-            // A part of a message: a sign of life, like a ping.
+            // A partial message also resets the idle timer.
             self.handle(Input::ConnReceived { conn: id, bytes: Bytes::new() });
         }
         if decoder.is_reusable() {

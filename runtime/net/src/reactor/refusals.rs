@@ -1,5 +1,6 @@
-//! Who was turned away, and why, for operators and for what reads their logs (fail2ban): one line for each address and minute, whatever
-//! comes.
+//! Logs rejected clients, for operators and for log readers such as fail2ban.
+//!
+//! The log is rate-limited to one line per address, cause and minute.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -11,19 +12,20 @@ use wukong_api::time::Instant;
 use wukong_util::sync::lock;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Addresses that are told apart; what others do is counted together.
+/// Maximum number of tracked pairs of address and cause. Further rejections are only counted and logged as a total.
 const ADDRESSES_MAX: usize = 4_096;
-/// Characters of what a stranger chose that a line shows.
+/// Maximum number of characters of untrusted text in a log line.
 const QUOTED_CHARS_MAX: usize = 64;
 
-/// Why somebody did not get in.
+/// The reason why a client was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RefusalCause {
-    /// A wrong token: perhaps somebody guesses. fail2ban knows this line, and no other, by its level and its words.
+    /// The token was wrong, possibly because an attacker is guessing. The fail2ban filter matches only this line, by
+    /// its level and its text.
     WrongToken,
-    /// Anything else that is wrong with a login.
+    /// The login failed for any other reason.
     LoginFailed,
-    /// No login was said at all.
+    /// The client never sent a valid login request, for example because it used another protocol.
     InvalidHandshake,
 }
 
@@ -44,16 +46,17 @@ fn log_line((cause, line): &(RefusalCause, String)) {
     }
 }
 
-/// What an address did lately; shared by all shards.
+/// A rate-limited log of rejected clients, shared by all shards.
 #[derive(Debug, Default)]
 pub struct RefusalLog {
     table: Mutex<RefusalTable>,
-    /// No line waits for its minute to end before this.
+    /// The earliest `Instant` at which a summary line can be due, in nanoseconds. 0 if nothing is pending.
     next_flush_at: AtomicU64,
 }
 
 impl RefusalLog {
-    /// Somebody at `ip` was turned away. The first line of a minute is written at once.
+    /// Records that a client at `ip` was rejected. The first rejection for an address and cause is logged immediately.
+    /// Later ones are summarized once per minute.
     pub fn report(&self, now: Instant, cause: RefusalCause, ip: IpAddr, details: String) {
         let mut table = lock(&self.table);
         if let Some(line) = table.report(now, cause, ip.to_canonical(), details) {
@@ -62,7 +65,7 @@ impl RefusalLog {
         self.next_flush_at.store(table.next_flush_at().0, Ordering::Relaxed);
     }
 
-    /// Writes what has waited for a minute. Cheap when there is nothing.
+    /// Logs the summary lines that are due. Takes no lock if none are due.
     pub fn tick(&self, now: Instant) {
         let next_flush_at = self.next_flush_at.load(Ordering::Relaxed);
         if next_flush_at == 0 || next_flush_at > now.0 {
@@ -74,7 +77,7 @@ impl RefusalLog {
     }
 }
 
-/// Text that a stranger chose, so that it can forge no line: quoted, escaped, and cut.
+/// Quotes, escapes and truncates untrusted text, so that it cannot forge a log line.
 #[must_use]
 pub fn quote_untrusted(text: &str) -> String {
     let truncated: String = text.chars().take(QUOTED_CHARS_MAX).collect();
@@ -85,21 +88,23 @@ pub fn quote_untrusted(text: &str) -> String {
 #[derive(Debug, Default)]
 struct RefusalTable {
     rows: HashMap<(RefusalCause, Network), RefusalRow>,
-    /// When each row's minute ends, in this order.
+    /// The end of each row's current interval, in ascending order.
     deadlines: VecDeque<(Instant, (RefusalCause, Network))>,
-    /// Those that found the table full, and when their minute ends.
+    /// The number of rejections that did not fit in `rows`, and the time at which that number is logged.
     overflow: (u64, Instant),
 }
 
+/// The most recent rejection for one address and cause.
 #[derive(Debug)]
 struct RefusalRow {
     ip: IpAddr,
     details: String,
-    /// Since the last line.
+    /// Number of rejections since the last log line.
     count: u64,
 }
 
 impl RefusalTable {
+    /// Records a rejection. Returns the line to log now, or `None` if the rejection is only counted.
     fn report(&mut self, now: Instant, cause: RefusalCause, ip: IpAddr, details: String) -> Option<String> {
         let key = (cause, Network::from_ip(ip));
         if let Some(row) = self.rows.get_mut(&key) {
@@ -119,14 +124,15 @@ impl RefusalTable {
         Some(line)
     }
 
-    /// When the next minute ends; 0 when nothing waits.
+    /// Returns the time at which the next interval ends, or `Instant(0)` if nothing is pending.
     fn next_flush_at(&self) -> Instant {
         let row_deadline = self.deadlines.front().map(|(at, _)| *at);
         let overflow_deadline = (self.overflow.0 > 0).then_some(self.overflow.1);
         row_deadline.into_iter().chain(overflow_deadline).min().unwrap_or(Instant(0))
     }
 
-    /// The lines of minutes that are over. An address that did nothing in its minute is forgotten.
+    /// Returns the summary lines for the intervals that have ended. Removes the rows that had no rejection in their
+    /// interval.
     fn take_due_lines(&mut self, now: Instant) -> Vec<(RefusalCause, String)> {
         let mut lines = Vec::new();
         while self.deadlines.front().is_some_and(|(at, _)| *at <= now) {
@@ -144,7 +150,8 @@ impl RefusalTable {
         }
         if self.overflow.0 > 0 && self.overflow.1 <= now {
             let count = std::mem::take(&mut self.overflow.0);
-            let line = format!("{count} more were turned away within the last minute, from too many addresses to name");
+            let line =
+                format!("{count} more clients were rejected within the last minute, from too many addresses to list");
             lines.push((RefusalCause::WrongToken, line));
         }
         lines
@@ -180,7 +187,7 @@ mod tests {
         assert_eq!(table.take_due_lines(at(160)), [(RefusalCause::WrongToken, summary.to_owned())]);
         assert!(table.take_due_lines(at(219)).is_empty());
         assert!(table.take_due_lines(at(220)).is_empty());
-        assert!(table.rows.is_empty() && table.next_flush_at() == Instant(0), "who stopped is forgotten");
+        assert!(table.rows.is_empty() && table.next_flush_at() == Instant(0), "an inactive address should be removed");
         assert!(report_wrong_token(&mut table, 221, "203.0.113.9").is_some());
     }
 
@@ -213,7 +220,7 @@ mod tests {
         assert_eq!(logged.count(), ADDRESSES_MAX - 1);
         let lines = table.take_due_lines(at(62));
         assert_eq!(lines.len(), 2, "{lines:?}");
-        assert!(lines[1].1.starts_with("5 more were turned away"), "{lines:?}");
+        assert!(lines[1].1.starts_with("5 more clients were rejected"), "{lines:?}");
         assert!(table.take_due_lines(at(200)).is_empty() && table.next_flush_at() == Instant(0));
     }
 

@@ -1,4 +1,4 @@
-//! The sockets of a reactor: accepting, reading, writing, closing.
+//! The reactor's socket I/O: accepting, reading, writing and closing client connections.
 
 use super::conn::{Conn, ConnPhase, Layer};
 use super::proxy_header::ProxyHeaderParser;
@@ -19,36 +19,40 @@ use wukong_api::ids::ConnId;
 use wukong_api::time::Instant;
 use wukong_api::{CloseCause, Input, Transport, limits};
 
-/// Connections accepted in one turn, per listener.
+/// Maximum number of accepts per listener and turn.
 const ACCEPTS_PER_TURN: usize = 64;
-/// Reads of one socket in one turn, as long as each fills the buffer.
+/// Maximum number of reads from one socket per turn.
 const READS_PER_TURN: usize = 4;
-/// Connections asked for in one turn whether their bytes are wanted again; the others follow.
+/// Maximum number of stalled connections that are checked per turn. The others are checked in later turns.
 pub(super) const STALLED_PER_TURN: usize = 256;
-/// How long accepting rests after it failed for want of file descriptors or memory.
+/// Delay after an accept fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// A shortage that goes on is told again after this.
+/// Minimum interval between log lines about failed accepts.
 const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// A closing connection is gone after this, whatever waits to be written.
+/// A closing connection is dropped after this time, even if it has unsent output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Sockets of one reactor of which the machine has not heard yet; beyond it the oldest is closed.
+/// Maximum length of a reactor's queue of handshake deadlines. Above it, the oldest connection is closed if it is still
+/// in its handshake.
 const HANDSHAKES_MAX: usize = limits::UNAUTHENTICATED_MAX;
-/// Bits of a `ConnId` that are the slot; the others count connections, so that an id is never used twice.
+/// Number of low bits of a `ConnId` that hold the index in the connection table. The high bits hold a counter, so that
+/// ids are never reused.
 const INDEX_BITS: u32 = 24;
 
-/// Which of so many nodes, in the order of their ids, has given out this id.
+/// Returns the rank of the node that assigned connection `id`, in a cluster of `nodes` nodes. The rank is the node's
+/// position in ascending order of node id.
 #[must_use]
 pub const fn node_rank_of_conn(id: ConnId, nodes: usize) -> usize {
     ((id.0 >> INDEX_BITS) % nodes as u64) as usize
 }
 
 impl<M: StateMachine, S: Store> Reactor<M, S> {
-    /// The slot of a connection that is still there.
+    /// Returns the table index of connection `id`, or `None` if the connection is gone.
     pub(super) fn conn_index(&self, id: ConnId) -> Option<u32> {
         let index = (id.0 & ((1 << INDEX_BITS) - 1)) as u32;
         self.conns.get(index as usize).filter(|c| c.id == id).map(|_| index)
     }
 
+    /// Schedules a flush of the connection.
     pub(super) fn mark_dirty(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         if !conn.dirty {
@@ -57,7 +61,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Looks at the sockets whose wakers fired.
+    /// Polls the sockets and listeners that are ready or can resume, up to [`READY_PER_TURN`] of them.
     pub(super) fn poll_ready_sockets(&mut self) {
         if self.state_machine.wants_input() {
             for key in self.paused.drain(..) {
@@ -81,17 +85,18 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Whether this connection's bytes are wanted again, or it has something else to be looked at for.
+    /// Returns `true` if a stalled connection is no longer under backpressure, or is closing or gone.
     fn can_resume(&self, index: u32) -> bool {
         self.conns.get(index as usize).is_none_or(|c| c.phase != ConnPhase::Open || self.wants_bytes(c))
     }
 
-    /// The machine does not know a connection before its upgrade request was answered.
+    /// Returns `true` if `conn` may be read. Backpressure does not apply before the connection is registered with the
+    /// state machine.
     fn wants_bytes(&self, conn: &Conn) -> bool {
         !conn.registered || self.state_machine.wants_bytes(conn.id)
     }
 
-    /// Whether one of the stalled connections that the next turn asks about goes on.
+    /// Returns `true` if one of the stalled connections that the next turn checks can resume.
     pub(super) fn has_resumable_stalled(&self) -> bool {
         self.stalled.iter().take(STALLED_PER_TURN).any(|index| self.can_resume(*index))
     }
@@ -110,7 +115,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
 
     fn accept(&mut self, key: u32) {
         if self.accept_retry_at.is_some() {
-            // The listener is looked at again when the pause ends.
+            // `process_timeouts` marks the listener as ready again when the backoff ends.
             return;
         }
         if !self.state_machine.wants_input() {
@@ -138,11 +143,14 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                     {
                         self.accept_error_logged_at = Some(self.now.mono);
                         tracing::warn!(
-                            "cannot accept connections: {e}. If files ran out, raise the limit (ulimit -n, LimitNOFILE)."
+                            error = %e,
+                            "cannot accept connections; if file descriptors ran out, raise the limit \
+                             (ulimit -n, LimitNOFILE)"
                         );
                     }
                     self.stats.accept_errors += 1;
-                    // A stranger's file is given up; if that does not help, others took it.
+                    // Evict one connection to free its file descriptor. If the retry fails too, another part of the
+                    // process took the descriptor, so back off.
                     if evicted || !self.evict_one() {
                         self.accept_retry_at = Some(self.now.mono + ACCEPT_BACKOFF);
                         return;
@@ -159,28 +167,29 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             if self.stats.refused_too_many_connections == 0 {
                 tracing::warn!(
                     shard = self.shard.0,
-                    "{} connections are all this shard may hold, and all have logged in: more are closed at once. \
-                     Raise the limit of open files.",
-                    self.sockets_max
+                    limit = self.sockets_max,
+                    "connection limit reached and all connections are authenticated; closing new connections. Raise \
+                     the limit of open files (ulimit -n, LimitNOFILE)"
                 );
             }
             self.stats.refused_too_many_connections += 1;
             return;
         }
-        // Frames are small and answers are waited for. A socket that refuses the option serves all the same.
+        // Frames are small and latency matters. The socket is still usable if setting the option fails.
         let _ = stream.tcp().set_nodelay(true);
         self.stats.accepted_tls += u64::from(stream.has_tls());
         let entry = self.conns.vacant_entry();
         let index = entry.key() as u32;
         self.conn_counter += 1;
-        // Nodes take turns at the numbers, so that back ends can tell a user's connections at two nodes apart.
+        // Each node uses every `nodes`-th number, so that backends can distinguish a user's connections on different
+        // nodes.
         let (rank, nodes) = self.peers.as_ref().map_or((0, 1), Peers::rank);
         let id = ConnId(((self.conn_counter * nodes as u64 + rank as u64) << INDEX_BITS) | u64::from(index));
         let key_waker = KeyWaker::new(index, &self.ready);
-        // The socket is looked at once, which sets its waker.
+        // The first poll registers the socket's waker.
         key_waker.mark_ready();
         let layer = Layer::ProxyHeader(Box::new(ProxyHeaderParser::new(transport)));
-        // A client of IPv4 is one, whatever the listener speaks.
+        // A dual-stack listener reports an IPv4 client as an IPv4-mapped IPv6 address. Convert it back.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         entry.insert(Conn::new(id, peer, layer, stream, key_waker, self.now.mono));
         match transport {
@@ -188,7 +197,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             Transport::WebSocket => self.stats.accepted_websocket += 1,
         }
         if transport == Transport::Tcp && !self.proxies.trusts(peer.ip()) {
-            // Nothing that it may say changes whose connection this is.
+            // The peer is not a trusted proxy, so a PROXY header cannot change the client's address.
             return self.register_conn(index, transport, peer);
         }
         self.handshake_deadlines.push_back((self.now.mono + self.handshake_timeout, id));
@@ -199,8 +208,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Ends the socket that needs its place least: one that is closing, else the one that has waited longest to log in. False: there is
-    /// none of either.
+    /// Drops one connection to free its socket: a closing connection if there is one, otherwise the oldest
+    /// unauthenticated connection. Returns `false` if there is neither.
     fn evict_one(&mut self) -> bool {
         while let Some((_, id)) = self.close_deadlines.pop_front() {
             if let Some(index) = self.conn_index(id) {
@@ -211,7 +220,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         let is_in_handshake =
             |id: &ConnId| self.conn_index(*id).is_some_and(|index| self.conns[index as usize].is_in_handshake());
         let oldest_handshake = self.handshake_deadlines.iter().map(|(_, id)| *id).find(is_in_handshake);
-        // Ids grow with every connection.
+        // Ids increase with each connection, so the lowest id is the oldest.
         let Some(index) = oldest_handshake
             .into_iter()
             .chain(self.state_machine.oldest_unauthenticated())
@@ -225,6 +234,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         true
     }
 
+    /// Reports the connection to the state machine as `ConnOpened`.
     pub(super) fn register_conn(&mut self, index: u32, transport: Transport, peer: SocketAddr) {
         let conn = &mut self.conns[index as usize];
         conn.registered = true;
@@ -243,7 +253,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 conn.paused = true;
                 self.paused.push(index);
             }
-            // Back-pressure of this connection alone: its bytes wait in the socket.
+            // Backpressure on this connection only. Its input stays in the kernel's buffer.
             ConnPhase::Open if conn.registered && !self.state_machine.wants_bytes(conn.id) => {
                 conn.paused = true;
                 self.stalled.push_back(index);
@@ -271,7 +281,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 conn.mark_ready();
                 break;
             }
-            // What strangers send stays in the kernel but for what they may.
+            // Read no more than an unauthenticated client may send. The rest stays in the kernel's buffer.
             let end = capacity.min(buffer.len());
             match conn.poll_read(&mut buffer[..end]) {
                 Poll::Pending => break,
@@ -296,7 +306,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.read_buffer = buffer;
     }
 
-    /// Frames of the machine.
+    /// Queues frames from the state machine. Drops them if the connection is closing or gone.
     pub(super) fn write(&mut self, id: ConnId, frames: impl IntoIterator<Item = Bytes>) {
         let Some(index) = self.conn_index(id) else { return };
         let conn = &mut self.conns[index as usize];
@@ -308,7 +318,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// The machine asked for the end of a connection.
+    /// Closes a connection at the request of the state machine.
     pub(super) fn on_close_requested(&mut self, id: ConnId, reason: CloseReason) {
         let Some(index) = self.conn_index(id).filter(|index| self.conns[*index as usize].phase == ConnPhase::Open)
         else {
@@ -321,7 +331,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.close(index, Some(CloseCode::Normal));
     }
 
-    /// Writes what waits, then closes; both within [`CLOSE`]. With a code, a close frame is the last thing written.
+    /// Starts a graceful close: the queued output is written and then the socket is closed, all within
+    /// [`CLOSE_TIMEOUT`]. If `code` is set, a WebSocket close frame is written last.
     pub(super) fn close(&mut self, index: u32, code: Option<CloseCode>) {
         let conn = &mut self.conns[index as usize];
         conn.phase = ConnPhase::Flushing;
@@ -332,6 +343,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.mark_dirty(index);
     }
 
+    /// Reports `ConnClosed` to the state machine if the connection is registered, and unregisters it.
     pub(super) fn notify_closed(&mut self, index: u32, cause: CloseCause) {
         let conn = &mut self.conns[index as usize];
         let id = conn.id;
@@ -340,13 +352,13 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// The socket is gone.
+    /// Drops the socket immediately and notifies the state machine.
     pub(super) fn remove_conn(&mut self, index: u32, cause: CloseCause) {
         self.notify_closed(index, cause);
         self.conns.remove(index as usize);
     }
 
-    /// One vectored write for each connection with something new to write, or with room to write again.
+    /// Flushes each connection that has new output or has become writable again, using vectored writes.
     pub(super) fn flush_dirty(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for index in dirty.drain(..) {
@@ -371,14 +383,14 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.dirty = dirty;
     }
 
-    /// Everything before the end was written: closes the write side and waits for the peer's end.
+    /// Shuts down the write side after all output was written, and starts waiting for the peer to close.
     fn shutdown_write(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         if conn.phase != ConnPhase::Flushing {
             return;
         }
         match conn.poll_shutdown() {
-            // The last words of TLS wait for room, as output does.
+            // The TLS `close_notify` alert is waiting for the socket to become writable, like any other output.
             Poll::Pending => return,
             Poll::Ready(Err(_)) => return self.remove_conn(index, CloseCause::Requested),
             Poll::Ready(Ok(())) => {}
@@ -388,7 +400,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.discard_input(index);
     }
 
-    /// Throws away what the peer still sends; its end is the end of the socket.
+    /// Reads and discards input from a lingering connection. Drops the socket when the peer closes.
     fn discard_input(&mut self, index: u32) {
         let mut buffer = std::mem::take(&mut self.read_buffer);
         for attempt in 0..=READS_PER_TURN {
@@ -406,7 +418,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.read_buffer = buffer;
     }
 
-    /// Deadlines of the shell's own.
+    /// Handles the reactor's own timeouts, which are separate from those of the state machine.
     pub(super) fn process_timeouts(&mut self) {
         let now = self.now.mono;
         self.refusal_log.tick(now);
@@ -436,7 +448,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         let mut last_write = conn.last_write;
         if self.keepalive.is_ping_due(last_write, self.now.mono) {
             last_write = self.now.mono;
-            // Where something waits to be written, a ping would only wait behind it.
+            // If output is already queued, a ping is useless because it would only wait behind that output.
             if conn.phase == ConnPhase::Open && !conn.has_output() {
                 conn.push_raw(PING_FRAME);
                 self.stats.websocket_pings += 1;
@@ -446,7 +458,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.keepalive.schedule(id, last_write);
     }
 
-    /// Closes the connections that the machine does not know yet.
+    /// Closes all connections that are not yet registered with the state machine.
     pub(super) fn abort_handshakes(&mut self) {
         for (_, id) in std::mem::take(&mut self.handshake_deadlines) {
             self.abort_handshake(id);
@@ -471,7 +483,7 @@ fn pop_due(deadlines: &mut VecDeque<(Instant, ConnId)>, now: Instant) -> Option<
     deadlines.front().is_some_and(|(at, _)| *at <= now).then(|| deadlines.pop_front()).flatten().map(|(_, id)| id)
 }
 
-/// An accept that failed for a reason of that connection; the next one may succeed.
+/// Returns `true` if an accept error affects only one connection, so that the next accept may succeed.
 fn is_connection_error(e: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted, PermissionDenied};
     matches!(e.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted | PermissionDenied)

@@ -1,4 +1,4 @@
-//! The reactor with real sockets and a machine that echoes.
+//! Tests the reactor with real sockets and an echo state machine.
 
 use super::keepalive::KEEPALIVE_INTERVAL;
 use super::listen::{Acceptor, bind};
@@ -28,20 +28,21 @@ use wukong_util::clock::Clock;
 /// Turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 250;
-/// Bytes that the echo lets wait per connection before it takes no more input.
+/// The echo state machine stops accepting input when a connection has this many unsent bytes.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
-/// The counters of [`Echo`]. It reports them even at 0, so that an unknown name can be told from an unused counter.
+/// The counters of [`Echo`]. They are reported even when 0, so that an unknown name can be distinguished from an unused
+/// counter.
 const ECHO_COUNTERS: [&str; 4] = ["closed_peer", "closed_requested", "closed_transport", "keepalives"];
 
-/// Echoes what it receives; what begins with `!` is an order.
+/// A state machine that echoes its input. A few inputs that start with `!` are commands.
 #[derive(Default)]
 struct Echo {
     shard: ShardId,
     out: VecDeque<Output>,
-    /// Bytes not yet drained, per connection.
+    /// Number of bytes that are not yet written, per connection.
     unsent_bytes: BTreeMap<u64, usize>,
     awaiting_shard_msg: VecDeque<ConnId>,
-    /// What was seen: ends by their cause, and inputs without bytes.
+    /// Counts closed connections by cause, and empty inputs as `keepalives`.
     counters: BTreeMap<&'static str, u64>,
     now: Now,
     deadline: Option<wukong_api::time::Instant>,
@@ -158,7 +159,7 @@ impl StateMachine for Echo {
     }
 
     fn read_capacity(&self, conn: ConnId) -> usize {
-        assert!(self.unsent_bytes.contains_key(&conn.0), "asked about a connection that it does not know");
+        assert!(self.unsent_bytes.contains_key(&conn.0), "read_capacity called for an unknown connection");
         if self.paused == Some(conn) { 0 } else { usize::MAX }
     }
 
@@ -176,7 +177,7 @@ impl StateMachine for Echo {
     }
 }
 
-/// Persists complete through the inbox, loads at once.
+/// A store that completes writes through the inbox and loads synchronously.
 struct FakeStore(Arc<Inbox>);
 
 impl Store for FakeStore {
@@ -255,7 +256,7 @@ impl Server {
         response.blocking_recv().unwrap()
     }
 
-    /// The counter or gauge `name`, summed over all shards. Panics if there is none.
+    /// Returns the counter or gauge `name`, summed over all shards. Panics if it does not exist.
     fn counter(&self, name: &str) -> u64 {
         (0..self.inboxes.len())
             .map(|shard| {
@@ -270,7 +271,7 @@ impl Server {
     fn wait_for(&self, name: &str, value: u64) {
         let deadline = Instant::now() + TIMEOUT;
         while self.counter(name) != value {
-            assert!(Instant::now() < deadline, "{name} is {} and not {value}", self.counter(name));
+            assert!(Instant::now() < deadline, "{name} is {}, expected {value}", self.counter(name));
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -282,7 +283,7 @@ impl Drop for Server {
             inbox.push_control(Control::Exit);
         }
         for thread in self.threads.drain(..) {
-            thread.join().expect("a reactor does not panic").expect("a reactor does not fail");
+            thread.join().expect("a reactor panicked").expect("a reactor failed");
         }
     }
 }
@@ -313,7 +314,7 @@ fn many_tcp_connections_echo_and_disconnect() {
     }
     server.wait_for("test_unsent_bytes", 0);
     assert_eq!(server.counter("sockets"), 200);
-    assert!((0..2).all(|s| server.metrics(s).reactor.accepted_tcp > 20), "the kernel spreads connections over shards");
+    assert!((0..2).all(|s| server.metrics(s).reactor.accepted_tcp > 20), "both shards should get connections");
     drop(streams);
     server.wait_for("closed_peer", 200);
     assert_eq!(server.counter("sockets"), 0);
@@ -345,16 +346,16 @@ fn slow_reader_pauses_all_input_until_it_catches_up() {
     let writer_thread = std::thread::spawn(move || writer.write_all(&vec![b'z'; total]).unwrap());
     let deadline = Instant::now() + TIMEOUT;
     while server.counter("test_unsent_bytes") < UNSENT_BYTES_MAX as u64 {
-        assert!(Instant::now() < deadline, "the window never filled");
+        assert!(Instant::now() < deadline, "the unsent bytes never reached the limit");
         std::thread::sleep(Duration::from_millis(5));
     }
-    // Nothing is taken in while the machine wants no input.
+    // No socket is read while the state machine accepts no input.
     let read = server.counter("socket_read_bytes");
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(server.counter("socket_read_bytes"), read);
     let turns = server.counter("reactor_turns");
     std::thread::sleep(Duration::from_millis(100));
-    assert!(server.counter("reactor_turns") - turns < 20, "the loop sleeps meanwhile");
+    assert!(server.counter("reactor_turns") - turns < 20, "the loop should sleep while paused");
     let mut waiting = server.connect();
     waiting.write_all(b"hello").unwrap();
     let mut received = vec![0; 1 << 16];
@@ -383,7 +384,7 @@ fn backpressure_on_one_connection_does_not_block_others() {
     assert_eq!(server.counter("socket_reads"), 11);
     let turns = server.counter("reactor_turns");
     std::thread::sleep(Duration::from_millis(100));
-    assert!(server.counter("reactor_turns") - turns < 10, "the loop sleeps meanwhile");
+    assert!(server.counter("reactor_turns") - turns < 10, "the loop should sleep while stalled");
     other.write_all(b"!release").unwrap();
     let mut received = [0; 5];
     paused.read_exact(&mut received).unwrap();
@@ -410,7 +411,7 @@ fn close_flushes_pending_output() {
     let mut stream = server.connect();
     stream.write_all(b"!bye").unwrap();
     let mut received = Vec::new();
-    // Bytes that the server never reads must not turn the close into a reset.
+    // Input that the server never processes must not turn the close into a TCP reset.
     server.wait_for("socket_reads", 1);
     stream.write_all(b"more").unwrap();
     stream.read_to_end(&mut received).unwrap();
@@ -514,7 +515,7 @@ fn many_websocket_connections_echo() {
             }
         }
         let socket = &mut sockets[0];
-        // Text arrives as bytes; answers are binary all the same.
+        // A text message reaches the state machine as bytes, and is echoed as a binary message.
         socket.send(Message::text("群")).await.unwrap();
         assert_eq!(socket.next().await.unwrap().unwrap(), Message::Binary("群".as_bytes().into()));
         socket.send(Message::Ping(WsBytes::from_static(b"p"))).await.unwrap();
@@ -552,7 +553,8 @@ fn websocket_close_sends_close_code_1000() {
     server.wait_for("sockets", 0);
 }
 
-const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nX-Forwarded-For: 10.9.8.7\r\n\
+const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nX-Forwarded-For: \
+    10.9.8.7\r\n\
     X-Real-Port: 99\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 fn upgrade(server: &Server) -> TcpStream {
@@ -592,7 +594,7 @@ fn fragmented_messages_of_different_connections_do_not_mix() {
     for stream in &mut streams {
         stream.read_exact(&mut [0; 2 + 11]).unwrap();
     }
-    // A text message in two frames with a ping between them; the mask is zero.
+    // A text message in two frames with a ping between them. The mask is zero.
     let parts: [&[u8]; 5] = [&[0x01], &[0x83, 0, 0, 0, 0, b'a'], b"b", b"c\x89\x80\0\0\0\0", b"\x80\x81\0\0\0\0"];
     for (round, part) in (1..).zip(parts) {
         for stream in &mut streams {
@@ -600,7 +602,7 @@ fn fragmented_messages_of_different_connections_do_not_mix() {
         }
         server.wait_for("socket_reads", 3 * (1 + round));
     }
-    // The head of the message, its first payload, the part of the second head; and the ping.
+    // Each of the five reads per connection yields one empty input: four partial messages and the ping.
     server.wait_for("keepalives", 3 * 5);
     for (stream, last) in streams.iter_mut().zip(*b"xyz") {
         stream.write_all(&[last]).unwrap();
@@ -623,18 +625,18 @@ fn idle_websocket_receives_pings() {
     let deadline = Instant::now() + Duration::from_secs(4);
     let (mut previous_send, mut busy_pings) = (started, 0);
     while Instant::now() < deadline {
-        // A byte in a message, and its echo.
+        // Send a one-byte message and read its echo.
         let sent_at = Instant::now();
         busy.write_all(&[0x82, 0x81, 0, 0, 0, 0, b'x']).unwrap();
         let mut echo = [0; 3];
         busy.read_exact(&mut echo[..2]).unwrap();
-        // On an overloaded host, this connection may really have been silent.
+        // On an overloaded host, this connection may really have been idle.
         while echo[..2] == [0x89, 0] && previous_send.elapsed() >= interval {
             busy_pings += 1;
             busy.read_exact(&mut echo[..2]).unwrap();
         }
         busy.read_exact(&mut echo[2..]).unwrap();
-        assert_eq!(echo, [0x82, 1, b'x'], "whoever is spoken to gets none");
+        assert_eq!(echo, [0x82, 1, b'x'], "an active connection should not be pinged");
         previous_send = sent_at;
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -642,13 +644,13 @@ fn idle_websocket_receives_pings() {
     let mut ping = [0; 2];
     idle.read_exact(&mut ping).unwrap();
     assert_eq!(ping, [0x89, 0]);
-    // At most one per second for the silent connection, and for the busy one if it fell silent.
+    // At most one ping per second for the idle connection, plus the pings that the busy one received.
     let pings = server.counter("websocket_pings");
     assert!((1..=started.elapsed().as_secs() + busy_pings).contains(&pings), "{pings}");
     idle.write_all(&[0x8A, 0x80, 0, 0, 0, 0]).unwrap();
     server.wait_for("keepalives", 1);
     tcp.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-    assert!(tcp.read(&mut [0]).is_err(), "TCP has no such thing");
+    assert!(tcp.read(&mut [0]).is_err(), "a TCP connection should not be pinged");
 }
 
 #[test]
@@ -664,7 +666,7 @@ fn plain_http_on_websocket_port_gets_426() {
     server.wait_for("sockets", 0);
 }
 
-/// Not an assertion but a figure: `cargo test --release -p wukong-net throughput -- --nocapture`.
+/// A benchmark. Run it with `cargo test --release -p wukong-net throughput -- --nocapture`.
 #[test]
 fn echo_throughput() {
     let server = Server::start(1);
@@ -697,15 +699,17 @@ fn incomplete_websocket_upgrade_times_out() {
     let started = Instant::now();
     let mut slow = TcpStream::connect(server.websocket).unwrap();
     slow.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
-    // A byte now and then does not help. The last header never ends, and the bytes last for 30 s.
+    // Sending bytes slowly does not extend the timeout. The last header never ends, and there are enough bytes for 30
+    // s.
     let mut bytes = b"GET / HTTP/1.1\r\nHost: x\r\nX: ".iter().copied().chain([b'x'; 600]);
     let closed_at = loop {
-        let _ = slow.write_all(&[bytes.next().expect("it is closed before")]);
+        let _ =
+            slow.write_all(&[bytes.next().expect("the server should close the connection before the bytes run out")]);
         match slow.read(&mut [0; 64]) {
             Ok(0) => break Instant::now(),
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => break Instant::now(),
-            Ok(_) => panic!("an answer to half a request"),
+            Ok(_) => panic!("the server responded to an incomplete request"),
         }
     };
     let elapsed = closed_at - started;

@@ -1,18 +1,19 @@
-//! One operating system thread per reactor. Under the simulator a reactor is a task of its node instead.
+//! Runs each reactor on its own OS thread. In the simulator, a reactor runs as a task of the simulated node instead.
 
 use super::{Reactor, ReactorParts};
 use std::io;
 use std::thread::JoinHandle;
 use wukong_api::state_machine::{StateMachine, Store};
 
-/// Turns between two looks at the sockets while the reactor never sleeps. Two, because the runtime then goes to sleep
-/// straight after a turn that left nothing to do, without a look at the sockets in between.
+/// Tokio's event interval: the number of turns between I/O polls while the reactor never sleeps. With a value of 2,
+/// tokio parks directly after a turn that left no work, without an extra I/O poll first.
 const TURNS_PER_POLL: u32 = 2;
 
-/// Starts a thread that drives the machine until `Control::Exit`, with `parts` that are made within its runtime.
+/// Spawns a thread that drives `state_machine` until it receives `Control::Exit`. `parts` is called inside the thread's
+/// tokio runtime.
 ///
 /// # Errors
-/// No thread or runtime can be made. What `parts` returns as an error, the thread returns.
+/// Fails if the thread or its runtime cannot be created. An error from `parts` is returned by the thread.
 pub fn spawn<M, S, F>(name: String, state_machine: M, parts: F) -> io::Result<JoinHandle<io::Result<()>>>
 where
     M: StateMachine,
@@ -23,8 +24,9 @@ where
     std::thread::Builder::new().name(name).spawn(move || {
         runtime.block_on(async {
             let reactor = Reactor::new(state_machine, parts()?).with_dedicated_thread();
-            // A spawned task is woken without a system call from its own thread; the root future is not. The reactor
-            // bounds its own turns, so the runtime's budget would only add detours.
+            // Spawn a task, because waking a task from its own thread needs no system call, unlike waking the root
+            // future. The reactor limits the work per turn itself, so tokio's cooperative budget would only add
+            // overhead.
             let task = tokio::spawn(tokio::task::unconstrained(reactor.run()));
             task.await.map_err(io::Error::other)
         })

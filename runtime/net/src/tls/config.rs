@@ -1,4 +1,4 @@
-//! Which ports of a node have TLS, and the thread that keeps their certificates fresh.
+//! The TLS configuration of a node's ports, and the threads that reload changed certificates.
 
 use super::limits::WORKERS_MAX;
 use super::{CertFiles, Credentials};
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A port that speaks HTTP.
+/// One of the node's HTTP ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum HttpPort {
     /// The HTTP API
@@ -17,43 +17,44 @@ pub enum HttpPort {
     Demo,
 }
 
-/// What the operator chose.
+/// The TLS settings of a node.
 #[derive(Clone, Debug, Default)]
 pub struct TlsConfig {
-    /// The certificate of all ports but that for other nodes.
+    /// The certificate for all ports except the peer port. `None` if those ports do not use TLS.
     pub public: Option<CertFiles>,
-    /// Where clients connect with WebSocket over TLS.
+    /// The listen address for WebSocket clients that use TLS. `None` disables the port.
     pub wss: Option<SocketAddr>,
-    /// Where they connect with TCP and TLS.
+    /// The listen address for TCP clients that use TLS. `None` disables the port.
     pub tcp: Option<SocketAddr>,
-    /// The ports that want HTTPS from other machines.
+    /// The HTTP ports that require HTTPS for requests from other hosts.
     pub https: Vec<HttpPort>,
-    /// The certificate between nodes.
+    /// The certificate for mutual TLS between nodes. `None` if the peer port does not use TLS.
     pub cluster: Option<CertFiles>,
 }
 
 impl TlsConfig {
-    /// Whether a start would take the files.
+    /// Checks that the certificate files can be loaded, as they would be at startup.
     ///
     /// # Errors
-    /// What is wrong with which, and the remedy.
+    /// Returns a message that names the file, the problem and the remedy.
     pub fn check(&self) -> Result<(), String> {
         self.public.iter().chain(&self.cluster).try_for_each(|files| files.load(files.read()?).map(drop))
     }
 
-    /// What the address of a site begins with.
+    /// Returns the URL scheme of `port`: `https` or `http`.
     #[must_use]
     pub fn scheme(&self, port: HttpPort) -> &'static str {
         if self.https.contains(&port) { "https" } else { "http" }
     }
 }
 
-/// The credentials of a running node. Without any it has no thread.
+/// The TLS credentials of a running node. No threads are started if no certificate is configured.
 #[derive(Clone)]
 pub struct Tls {
-    /// For clients, back ends and browsers.
+    /// The credentials for clients, backends and browsers.
     pub public: Option<Arc<Credentials>>,
-    /// For other nodes. They have a worker of their own, so that no crowd of clients delays a link.
+    /// The credentials for other nodes. They have their own handshake worker, so that a burst of client handshakes
+    /// cannot delay a link.
     pub cluster: Option<Arc<Credentials>>,
     https: Vec<HttpPort>,
 }
@@ -62,7 +63,8 @@ impl Tls {
     /// Loads the certificates, and checks their files for changes every `interval`.
     ///
     /// # Errors
-    /// What is wrong with which file, and the remedy.
+    /// Fails if a certificate file cannot be loaded or a thread cannot be started. For a file, the message names the
+    /// file, the problem and the remedy.
     pub fn start(config: &TlsConfig, interval: Duration) -> Result<Self, String> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let open = |files: &Option<CertFiles>, threads| {
@@ -72,19 +74,22 @@ impl Tls {
         Ok(Self { public, cluster: open(&config.cluster, 1)?, https: config.https.clone() })
     }
 
-    /// Those of a site, if it has TLS.
+    /// Returns the credentials for `port`, or `None` if the port does not use HTTPS.
     #[must_use]
     pub fn https_credentials(&self, port: HttpPort) -> Option<Arc<Credentials>> {
         self.public.clone().filter(|_| self.https.contains(&port))
     }
 
-    /// Reads the files now. The log says what came of it.
+    /// Reloads the certificate files immediately. Changes and errors are logged.
     pub fn reload(&self) {
         self.public.iter().chain(&self.cluster).for_each(|credentials| credentials.reload(true));
     }
 }
 
-/// Contents are compared and not times, so it does not matter how files are replaced: in place, by a rename, or behind a link.
+/// Loads `files` and spawns a thread that reloads them every `interval` until the credentials are dropped.
+///
+/// Changes are detected by content, not by modification time. The files can therefore be replaced in place, by a
+/// rename, or through a symlink.
 fn open_and_watch(files: &CertFiles, threads: usize, interval: Duration) -> Result<Arc<Credentials>, String> {
     let credentials = Credentials::open(files, threads)?;
     let weak = Arc::downgrade(&credentials);
@@ -94,5 +99,5 @@ fn open_and_watch(files: &CertFiles, threads: usize, interval: Duration) -> Resu
         }
     };
     let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(watch);
-    thread.map(|_| credentials).map_err(|e| format!("cannot start a thread for TLS: {e}."))
+    thread.map(|_| credentials).map_err(|e| format!("failed to start a TLS thread: {e}."))
 }

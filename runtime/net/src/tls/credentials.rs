@@ -1,4 +1,4 @@
-//! What a port shows and whom it believes, as its files last said.
+//! A port's certificate, private key and trusted CAs, which can be reloaded from their files.
 
 use super::explain;
 use super::files::{CertFiles, LoadedConfigs};
@@ -13,19 +13,21 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use wukong_util::sync::lock;
 
-/// A certificate with its key, and the threads that sign with it. A connection keeps what held at its handshake.
+/// A certificate, its private key, and the worker threads that run handshakes with them. A reload affects only new
+/// connections.
 pub struct Credentials {
     files: CertFiles,
     loaded: Mutex<LoadedConfigs>,
-    /// What the log has said is wrong with the files.
+    /// The error of the last reload, used to suppress repeated warnings. `None` if that reload succeeded.
     last_logged_error: Mutex<Option<String>>,
     pub(super) workers: HandshakeWorkers,
 }
 
 impl Credentials {
+    /// Loads `files` and starts `threads` handshake workers.
     pub(super) fn open(files: &CertFiles, threads: usize) -> Result<Arc<Self>, String> {
         let loaded = Mutex::new(files.load(files.read()?)?);
-        let workers = HandshakeWorkers::start(threads).map_err(|e| format!("cannot start a thread for TLS: {e}."))?;
+        let workers = HandshakeWorkers::start(threads).map_err(|e| format!("failed to start a TLS thread: {e}."))?;
         Ok(Arc::new(Self { files: files.clone(), loaded, last_logged_error: Mutex::default(), workers }))
     }
 
@@ -33,16 +35,18 @@ impl Credentials {
         lock(&self.loaded).server.clone()
     }
 
+    /// Returns `true` if these credentials are for mutual TLS between nodes.
     pub(super) fn is_mutual(&self) -> bool {
         self.files.ca.is_some()
     }
 
-    /// Takes what the files hold now, if it is good. What is wrong is told once, and again whenever somebody has `asked`.
+    /// Reloads the files if they have changed. If they are invalid, the previous certificate stays in use. A repeated
+    /// error is logged again only if `on_request` is `true`.
     pub(super) fn reload(&self, on_request: bool) {
         let mut last_logged_error = lock(&self.last_logged_error);
         let error = self.try_reload().err();
         if let Some(reason) = error.as_ref().filter(|_| on_request || *last_logged_error != error) {
-            tracing::warn!("{reason} The certificate that was loaded before stays in use.");
+            tracing::warn!(error = %reason, "failed to reload certificate; the previous one stays in use");
         }
         *last_logged_error = error;
     }
@@ -54,29 +58,35 @@ impl Credentials {
             let loaded = self.files.load(contents)?;
             if loaded.contents.chain.len() < lock(&self.loaded).contents.chain.len() {
                 tracing::warn!(
-                    "the new chain of {} is shorter than the one before: if clients refuse it, add the intermediate certificates",
-                    self.files.section
+                    section = %self.files.section,
+                    "the new certificate chain is shorter than the previous one; if clients reject it, add the \
+                     intermediate certificates"
                 );
             }
             *lock(&self.loaded) = loaded;
-            tracing::info!("the certificates of {} are reloaded, and hold for new connections", self.files.section);
+            tracing::info!(section = %self.files.section, "certificates are reloaded and apply to new connections");
         }
         Ok(())
     }
 
-    /// Connects to the node at `addr` (host:port). Returns when each side has accepted the other's certificate.
+    /// Opens a TLS connection to the node at `addr` (`host:port`). Returns once each side has accepted the other's
+    /// certificate.
     ///
     /// # Errors
-    /// No connection; says why.
+    /// Returns a description of the failure if the connection or the handshake fails, or if these credentials are not
+    /// for mutual TLS.
     pub async fn dial(&self, addr: &str) -> Result<TlsStream<TcpStream>, String> {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("no certificate can name {host}"))?;
-        let client_config = lock(&self.loaded).client.clone().ok_or("this is not the certificate of a node")?;
+        let name =
+            ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid TLS server name"))?;
+        let client_config =
+            lock(&self.loaded).client.clone().ok_or("the certificate is not configured for use between nodes")?;
         let connect = async {
             let tcp = TcpStream::connect(addr).await?;
             tcp.set_nodelay(true)?;
             let mut stream = TlsConnector::from(client_config).connect(name, tcp).await?;
-            // Our certificate is judged after our part of the handshake. What comes next is the refusal, or the settings of HTTP/2.
+            // The peer verifies our certificate after our side of the handshake has finished. Wait for its next
+            // message, which is either an alert or the HTTP/2 SETTINGS frame.
             stream.fill_buf().await?;
             Ok(stream)
         };

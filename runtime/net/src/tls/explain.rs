@@ -1,18 +1,23 @@
-//! Failures of TLS in an operator's words, with the remedy. None has a time in it, so that one that lasts is told once.
+//! Translates TLS errors into messages for operators, including the remedy.
+//!
+//! The messages contain no timestamps. A persistent error therefore always has the same text and is logged only once.
 
 use rustls::{AlertDescription as Alert, CertificateError as Certificate, Error, InvalidMessage};
 
-/// With this every explanation of a failed connection begins.
+/// The prefix of every message about a failed TLS connection.
 pub const PREFIX: &str = "TLS: ";
-/// What a node without TLS says of one with it.
-pub const TLS_ONLY_REMOTE: &str = "TLS: that node speaks it and this one does not. Give cluster.certFile, cluster.keyFile and cluster.caFile to all nodes, or to none";
-const TLS_ONLY_LOCAL: &str = "this node speaks it and that one does not. Give cluster.certFile, cluster.keyFile and cluster.caFile to all nodes, or to none";
+/// The message that a node without TLS reports about a peer that uses TLS.
+pub const TLS_ONLY_REMOTE: &str = "TLS: the peer uses TLS, but this node does not. Set cluster.certFile, \
+    cluster.keyFile and cluster.caFile on all nodes or on none";
+/// The message that a node with TLS reports about a peer without TLS. The caller adds [`PREFIX`].
+const TLS_ONLY_LOCAL: &str = "this node uses TLS, but the peer does not. Set cluster.certFile, cluster.keyFile and \
+    cluster.caFile on all nodes or on none";
 
 fn is_plaintext(error: &Error) -> bool {
     matches!(error, Error::InvalidMessage(InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion))
 }
 
-/// The alert with which the other side refused our certificate.
+/// Returns the alert if `error` means that the peer rejected this node's certificate.
 fn certificate_alert(error: &Error) -> Option<Alert> {
     use Alert::{
         BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA, UnsupportedCertificate,
@@ -23,32 +28,35 @@ fn certificate_alert(error: &Error) -> Option<Alert> {
         .then_some(*alert)
 }
 
-/// Why a client has no connection.
+/// Describes a TLS error on a client connection.
 pub fn client_error(error: &Error) -> String {
     match certificate_alert(error) {
         Some(alert) => {
-            format!("the client refuses our certificate with {alert:?}; look at its names, its dates and its chain")
+            format!(
+                "the client rejected the server certificate with {alert:?}; check its names, validity period and chain"
+            )
         }
-        None if is_plaintext(error) => "this port wants it, and the client speaks without".to_owned(),
+        None if is_plaintext(error) => "this port requires TLS, but the client sent plaintext".to_owned(),
         None => error.to_string(),
     }
 }
 
-/// Why there is none with another node, whichever has dialled.
+/// Describes a TLS error on a connection to or from another node.
 pub fn node_error(error: &Error) -> String {
     match (error, certificate_alert(error)) {
         (_, Some(alert)) => format!(
-            "that node refuses the certificate of this one with {alert:?}. Its cluster.caFile must have the authority of our \
-             cluster.certFile; its log says more"
+            "the peer rejected this node's certificate with {alert:?}. The peer's cluster.caFile must contain the CA \
+             of this node's cluster.certFile; see the peer's log for details"
         ),
-        (Error::InvalidCertificate(_), _) => format!("the certificate of that node {}", certificate_error(error)),
-        (Error::NoCertificatesPresented, _) => "it shows no certificate, which every node must".to_owned(),
+        (Error::InvalidCertificate(_), _) => format!("the peer's certificate {}", certificate_error(error)),
+        (Error::NoCertificatesPresented, _) => "the peer presented no certificate, but every node needs one".to_owned(),
         _ if is_plaintext(error) => TLS_ONLY_LOCAL.to_owned(),
         _ => error.to_string(),
     }
 }
 
-/// Goes on from "the certificate", if it is its dates that are wrong.
+/// Describes an error in a certificate's validity period, or returns `None` for any other error. The text continues a
+/// sentence that starts with "the certificate".
 pub fn validity_error(error: &Error) -> Option<&'static str> {
     match error {
         Error::InvalidCertificate(Certificate::Expired | Certificate::ExpiredContext { .. }) => {
@@ -61,21 +69,24 @@ pub fn validity_error(error: &Error) -> Option<&'static str> {
     }
 }
 
-/// Goes on from "the certificate" of a node.
+/// Describes why a node's certificate is invalid. The text continues a sentence that starts with "the certificate".
 pub fn certificate_error(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(Certificate::UnknownIssuer | Certificate::BadSignature) => {
-            "is not signed by an authority in this node's cluster.caFile. Give all nodes the same authorities"
-                .to_owned()
+            "is not signed by a CA in this node's cluster.caFile. Configure the same CAs on all nodes".to_owned()
         }
         Error::InvalidCertificate(Certificate::NotValidForNameContext { expected, .. }) => {
-            format!("does not name {}, by which it is dialled. Add that to its subjectAltName", expected.to_str())
+            format!(
+                "is not valid for {}, the name that was dialed. Add that name to its subjectAltName",
+                expected.to_str()
+            )
         }
         Error::InvalidCertificate(Certificate::InvalidPurpose | Certificate::InvalidPurposeContext { .. }) => {
-            "must serve both ends. Give it extendedKeyUsage=serverAuth,clientAuth".to_owned()
+            "must be valid for both server and client authentication. Set extendedKeyUsage=serverAuth,clientAuth"
+                .to_owned()
         }
         _ => validity_error(error).map_or_else(
-            || format!("cannot be used ({error}). docs/operations/tls.md shows how to make one"),
+            || format!("cannot be used ({error}). See docs/operations/tls.md for how to create one"),
             str::to_owned,
         ),
     }

@@ -1,11 +1,11 @@
-//! TLS at the ports of a node (docs/operations/tls.md).
+//! TLS for all ports of a node (docs/operations/tls.md).
 //!
-//! - A [`Socket`] is an accepted connection with or without TLS. Its handshake is a part of its first reads, so the places and
-//!   deadlines that a port has for strangers hold for handshakes too.
-//! - What a handshake computes is done by threads of their own (`workers`), never by one that serves connections.
-//! - [`Credentials`] are what a port shows and whom it believes. They follow their files (`ports`).
+//! - A [`MaybeTlsStream`] is an accepted connection with or without TLS. The handshake runs as part of its first reads,
+//!   so a port's limits and timeouts for unauthenticated connections also cover the handshake.
+//! - The handshake's cryptography runs on worker threads (`workers`), never on a thread that serves connections.
+//! - [`Credentials`] hold a port's certificate and trusted CAs. They are reloaded when their files change (`config`).
 //!
-//! Simulated worlds have no TLS: there every socket is plain.
+//! The simulator does not support TLS, so all simulated sockets are plaintext.
 
 #[cfg(not(madsim))]
 mod config;
@@ -32,11 +32,12 @@ pub use {
     limits::RELOAD_INTERVAL,
 };
 
-/// There are none in a simulated world.
+/// An uninhabited placeholder, because the simulator does not support TLS.
 #[cfg(madsim)]
 pub enum Credentials {}
 
-/// Whether a [`Socket`] failed because of TLS and not of the network. Then the error says why, for the log.
+/// Returns `true` if an error from a [`MaybeTlsStream`] is a TLS error rather than a network error. The text of a TLS
+/// error is suitable for the log.
 #[must_use]
 pub fn is_tls_error(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::InvalidData

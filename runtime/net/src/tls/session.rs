@@ -1,5 +1,8 @@
-//! The server's side of one TLS connection. `tokio-rustls` would compute the handshake on the thread that polls, and read for as long
-//! as ciphertext comes without plaintext. With either a stranger could hold up a shard.
+//! The server side of one TLS connection.
+//!
+//! `tokio-rustls` is not used here for two reasons. It runs the handshake on the polling thread, and it keeps reading
+//! for as long as ciphertext arrives without plaintext. An unauthenticated client could use either behavior to stall a
+//! shard.
 
 use super::limits::{CIPHERTEXT_PER_POLL, OUTPUT_BUFFER_MAX, OVERHEAD_MAX, OVERHEAD_PER_BYTE, READS_PER_POLL};
 use super::workers::{JobHandle, JobPriority};
@@ -15,22 +18,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use wukong_api::network::Network;
 
+/// An accepted TLS connection whose handshake runs on worker threads.
 pub(super) struct TlsSession {
     pub tcp: TcpStream,
     credentials: Arc<Credentials>,
+    /// The client's network, used to schedule handshakes fairly between addresses.
     source: Network,
     state: State,
-    /// Ciphertext that was read together with the header of a proxy.
+    /// Ciphertext that was read together with the PROXY header and has not been passed to rustls yet.
     initial_bytes: Bytes,
-    /// Ciphertext that no plaintext has accounted for.
+    /// Bytes of ciphertext received, minus [`OVERHEAD_PER_BYTE`] for each byte of plaintext read.
     overhead: usize,
 }
 
+/// The location of a session's rustls connection.
 enum State {
+    /// The rustls connection has not been created yet.
     New,
+    /// The session owns the rustls connection.
     Local(Box<ServerConnection>),
-    /// A worker has it, or will. The socket stays here, so that its file is free as soon as the port gives it up.
+    /// The rustls connection is in a handshake job, which is queued or running. The socket stays with the session, so
+    /// that its file descriptor is released as soon as the session is dropped.
     Offloaded(JobHandle<(Box<ServerConnection>, Option<rustls::Error>)>),
+    /// The session has failed or was shut down during the handshake.
     Failed,
 }
 
@@ -60,7 +70,8 @@ impl TlsSession {
         matches!(&self.state, State::Local(tls) if tls.wants_write())
     }
 
-    /// Ready when the handshake is done. Reads once at most.
+    /// Advances the handshake, reading from the socket at most once. Returns `Ready(Ok(()))` when the handshake is
+    /// complete.
     fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
             State::New => {
@@ -70,7 +81,7 @@ impl TlsSession {
             }
             State::Offloaded(job) => {
                 let Some((tls, error)) = ready!(job.poll(cx)) else {
-                    return Poll::Ready(Err(self.fail(cx, "nobody computes its handshake")));
+                    return Poll::Ready(Err(self.fail(cx, "the handshake worker is not available")));
                 };
                 self.state = State::Local(tls);
                 if let Some(error) = error {
@@ -90,10 +101,11 @@ impl TlsSession {
         Poll::Pending
     }
 
-    /// Has a worker go on with the handshake, and wake this task.
+    /// Submits the next handshake step to a worker, which wakes this task when the step is done.
     fn offload_handshake(&mut self, cx: &Context<'_>) {
         let State::Local(mut tls) = std::mem::replace(&mut self.state, State::Failed) else { return };
-        // Neither a hello in pieces nor one that has to be repeated gets ahead: the server has not signed yet.
+        // A handshake gets priority only after the server has signed. A client therefore cannot skip the queue by
+        // fragmenting its ClientHello or by forcing a HelloRetryRequest.
         let has_signed =
             tls.negotiated_key_exchange_group().is_some() || tls.protocol_version() == Some(ProtocolVersion::TLSv1_2);
         let priority = if has_signed { JobPriority::InProgress } else { JobPriority::New(self.source) };
@@ -103,10 +115,10 @@ impl TlsSession {
         }));
     }
 
-    /// Reads once. 0: the peer has closed.
+    /// Reads ciphertext once and returns the number of bytes. 0 means that the peer has closed the connection.
     fn poll_ciphertext(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.overhead > OVERHEAD_MAX {
-            return Poll::Ready(Err(self.fail(cx, "it sends much and says nothing")));
+            return Poll::Ready(Err(self.fail(cx, "the peer sent too much ciphertext without application data")));
         }
         let tls = self.state.connection()?;
         let read = if self.initial_bytes.is_empty() {
@@ -126,19 +138,21 @@ impl TlsSession {
     }
 
     fn fail(&mut self, cx: &mut Context<'_>, reason: &str) -> io::Error {
-        // The alert, as far as the kernel takes it.
+        // Send the pending alert if the socket accepts it without blocking.
         let _ = self.poll_flush(cx);
         self.state = State::Failed;
         io::Error::new(ErrorKind::InvalidData, format!("{}{reason}", explain::PREFIX))
     }
 
-    /// Moves what is decrypted into `buf`. False: there is nothing yet.
+    /// Moves decrypted bytes into `buf`. Returns `false` if none are available yet. At the end of the stream, returns
+    /// `true` without adding bytes.
     fn read_plaintext(&mut self, buf: &mut ReadBuf<'_>) -> io::Result<bool> {
         let (mut reader, before) = (self.state.connection()?.reader(), buf.remaining());
         while buf.remaining() > 0 {
             let chunk = match reader.fill_buf() {
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(buf.remaining() < before),
-                // Few clients announce their end, and each protocol above knows where its messages end.
+                // Treat a missing `close_notify` as a normal end of stream. Few clients send it, and every protocol
+                // above TLS detects truncated messages itself.
                 Ok([]) | Err(_) => break,
                 Ok(chunk) => chunk,
             };
@@ -152,7 +166,7 @@ impl TlsSession {
 
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_handshake(cx))?;
-        // The end of the handshake may still have to leave. Reading does not wait for that.
+        // The last handshake message may still be unsent. Try to send it, but do not delay the read.
         let _ = self.poll_flush(cx)?;
         let (mut bytes, mut reads) = (0, 0);
         while !self.read_plaintext(buf)? {
@@ -196,7 +210,8 @@ impl TlsSession {
     }
 }
 
-/// A socket as rustls wants it: `WouldBlock` means that the waker is set.
+/// Adapts a `TcpStream` to the `Read` and `Write` traits that rustls needs. `WouldBlock` means that the waker is
+/// registered.
 struct SyncAdapter<'a, 'w>(&'a mut TcpStream, &'a mut Context<'w>);
 
 fn poll_to_result<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {

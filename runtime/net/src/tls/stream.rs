@@ -1,4 +1,4 @@
-//! An accepted connection, with or without TLS.
+//! The stream type for accepted connections, which hides whether a port uses TLS.
 
 use super::Credentials;
 #[cfg(not(madsim))]
@@ -11,7 +11,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Reads and writes plaintext. What was written has left only after a flush.
+/// An accepted TCP connection, with or without TLS. Callers read and write plaintext, and must flush to make sure that
+/// written data is sent.
 pub struct MaybeTlsStream(StreamKind);
 
 enum StreamKind {
@@ -20,7 +21,7 @@ enum StreamKind {
     Tls(Box<TlsSession>),
 }
 
-// A plain connection is not a byte larger for TLS.
+// TLS support must not increase the size of a plaintext connection.
 const _: () = assert!(size_of::<MaybeTlsStream>() == size_of::<TcpStream>());
 
 macro_rules! by_kind {
@@ -35,7 +36,7 @@ macro_rules! by_kind {
 
 #[cfg_attr(madsim, allow(unused_variables, clippy::match_single_binding, clippy::infallible_destructuring_match))]
 impl MaybeTlsStream {
-    /// With credentials it speaks TLS. Handshakes take turns by the address of their `peer`.
+    /// Wraps `stream`, using TLS if `tls` is set. `peer` is used to schedule handshakes fairly between addresses.
     #[must_use]
     pub fn new(stream: TcpStream, peer: IpAddr, tls: Option<Arc<Credentials>>) -> Self {
         Self(match tls {
@@ -45,20 +46,22 @@ impl MaybeTlsStream {
         })
     }
 
-    /// Whether it speaks TLS.
+    /// Returns `true` if the connection uses TLS.
     #[inline]
     #[must_use]
     pub fn has_tls(&self) -> bool {
         by_kind!(&self.0, _ => false, _session => true)
     }
 
-    /// The connection below TLS, for what comes before the handshake or after the end.
+    /// Returns the underlying TCP stream, for I/O before the TLS handshake or after the TLS session has ended.
     #[inline]
     pub fn tcp(&mut self) -> &mut TcpStream {
         by_kind!(&mut self.0, stream => stream, session => &mut session.tcp)
     }
 
-    /// The first bytes of `client` were read from [`Self::tcp`]. Gives them back if they are plaintext.
+    /// Handles initial bytes of `client` that the caller has already read from [`Self::tcp`].
+    ///
+    /// With TLS, passes the bytes to the session and returns an empty vector. Without TLS, returns them unchanged.
     pub fn replay_initial_bytes(&mut self, client: IpAddr, initial_bytes: Vec<u8>) -> Vec<u8> {
         by_kind!(&mut self.0, _ => initial_bytes, session => {
             session.replay_initial_bytes(client, initial_bytes);
@@ -66,7 +69,7 @@ impl MaybeTlsStream {
         })
     }
 
-    /// Whether ciphertext waits for a flush.
+    /// Returns `true` if buffered ciphertext is waiting for a flush.
     #[inline]
     #[must_use]
     pub fn has_output(&self) -> bool {

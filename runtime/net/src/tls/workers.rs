@@ -1,6 +1,7 @@
-//! Threads that compute handshakes, and the order in which they do.
+//! The worker threads that run TLS handshake steps, and their job queue.
 //!
-//! A connection has one job at most, which goes with it. So the places of the ports bound the queue.
+//! A connection has at most one job, which is canceled when the connection is dropped. The connection limits of the
+//! ports therefore also bound the queue.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,12 +12,13 @@ use tokio::sync::oneshot;
 use wukong_api::network::Network;
 use wukong_util::sync::lock;
 
-/// When a job is done.
+/// Determines the order in which jobs run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobPriority {
-    /// First: the dear part of this handshake is paid for.
+    /// A handshake whose expensive step, the signature, is already done. These jobs run first.
     InProgress,
-    /// Addresses take turns, each with its newest. In a crowd the oldest would run out of time just after it was served.
+    /// A new handshake from the given network. Networks are served round-robin, and each network's newest job runs
+    /// first. Under overload, the oldest job would time out just after it was served.
     New(Network),
 }
 
@@ -24,9 +26,10 @@ type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct JobQueue {
+    /// The queued jobs, keyed by priority and submission number.
     jobs: BTreeMap<(JobPriority, u64), Job>,
     last_seq: u64,
-    /// The address that was served last.
+    /// The network that was served last, which is the round-robin position.
     last_served: Option<JobPriority>,
     closed: bool,
 }
@@ -50,14 +53,14 @@ struct Shared {
 }
 
 impl Shared {
-    /// None: there will be no more.
+    /// Blocks until a job is available. Returns `None` once the queue is closed and empty.
     fn next_job(&self) -> Option<Job> {
         let should_wait = |queue: &mut JobQueue| queue.jobs.is_empty() && !queue.closed;
         self.changed.wait_while(lock(&self.queue), should_wait).unwrap_or_else(PoisonError::into_inner).pop()
     }
 }
 
-/// The threads end when this is dropped.
+/// A pool of handshake threads. The threads exit when the pool is dropped.
 pub(super) struct HandshakeWorkers(Arc<Shared>);
 
 impl HandshakeWorkers {
@@ -71,7 +74,8 @@ impl HandshakeWorkers {
         Ok(workers)
     }
 
-    /// Wakes `waker` when the ticket has the result, also if it was never polled.
+    /// Queues `work` and returns a handle for its result. Wakes `waker` when the result is ready, even if the handle
+    /// was never polled.
     pub fn submit<T: Send + 'static>(
         &self,
         priority: JobPriority,
@@ -101,7 +105,7 @@ impl Drop for HandshakeWorkers {
     }
 }
 
-/// A job that has not begun is withdrawn when this is dropped.
+/// A handle for a job's result. Dropping the handle cancels the job if it has not started.
 pub(super) struct JobHandle<T> {
     shared: Arc<Shared>,
     key: (JobPriority, u64),
@@ -109,6 +113,7 @@ pub(super) struct JobHandle<T> {
 }
 
 impl<T> JobHandle<T> {
+    /// Polls for the result. Returns `None` if the job was dropped without producing one.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
         Pin::new(&mut self.result).poll(cx).map(Result::ok)
     }

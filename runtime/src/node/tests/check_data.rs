@@ -53,17 +53,17 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
     (
         "missing middle message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[9]),
-        &["messages 10 to 10 are missing", "is not there"],
+        &["messages 10 to 10 are missing", "does not exist"],
     ),
     (
         "missing first message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[0]),
-        &["messages 1 to 1 are missing", "is not there"],
+        &["messages 1 to 1 are missing", "does not exist"],
     ),
     (
         "missing last message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[19]),
-        &["message 20 of the log", "is not there"],
+        &["message 20 of channel number", "does not exist"],
     ),
     (
         "flipped bit in a message",
@@ -105,7 +105,7 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
             row[3] ^= 1;
             db.put_cf(meta, key, row).unwrap();
         },
-        &["a row of the memberships of slot", "checksum or format is wrong"],
+        &["row in table `memberships` of slot", "checksum or format is wrong"],
     ),
 ];
 
@@ -167,6 +167,6 @@ fn directory_without_data_is_rejected() {
     let dir = TempDir::new("check-none");
     fs::create_dir_all(&dir.0).unwrap();
     let error = check_data(&dir.0, &mut |_| {}).map(|_| ()).unwrap_err().to_string();
-    assert!(error.contains("holds no data"), "{error}");
+    assert!(error.contains("contains no server data"), "{error}");
     assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "the check must not create files");
 }

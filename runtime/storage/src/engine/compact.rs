@@ -1,5 +1,8 @@
-//! Gives the space of pruned messages back. RocksDB merges the tables of the log when new ones have grown as large as the old, and
-//! deletions are small: left alone, a store that loses nine tenths of its messages would grow.
+//! Runs manual compactions to reclaim the disk space of pruned messages, automatically or on request.
+//!
+//! The `log` column family uses universal compaction, which only compacts all SST files once the newer files are as
+//! large as the oldest one. Tombstones are small and rarely trigger this. Without manual compaction, disk usage would
+//! grow even after 90% of the messages were deleted.
 
 use crate::engine::Shared;
 use crate::rocks::Rocks;
@@ -14,25 +17,31 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use wukong_api::store::Family;
 
+/// Interval between checks of whether a compaction is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// It is worth it when there are so many deletions, and one for every so many messages in the tables.
+/// Minimum number of tombstones in the `log` column family for a compaction to be due.
 const DELETIONS_MIN: u64 = 1_000;
+/// A compaction is only due if there is at least one tombstone per this many messages.
 const MESSAGES_PER_DELETION_MAX: u64 = 10;
-/// It waits for pruning to pause, for so many looks at most.
+/// Maximum number of checks for which a due compaction waits for pruning to pause.
 const DEFERRED_CHECKS_MAX: u32 = 60;
+/// Polling interval while waiting for lazy persists to be written.
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum number of queued compaction requests.
 const CALLERS_MAX: usize = 16;
 
-/// Bytes of tables and blobs.
+/// The size of the database before and after a manual compaction.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct CompactionSummary {
+    /// Total size of the live SST and blob files before the compaction.
     pub bytes_before: u64,
+    /// Total size of the live SST and blob files after the compaction.
     pub bytes_after: u64,
 }
 
 pub(super) type CompactionResult = Result<CompactionSummary, String>;
 
-/// The thread that compacts.
+/// A handle to the thread that runs manual compactions.
 pub(super) struct Compactor {
     callers: SyncSender<oneshot::Sender<CompactionResult>>,
     thread: JoinHandle<()>,
@@ -47,12 +56,12 @@ impl Compactor {
         })
     }
 
-    /// The caller is dropped if too many wait.
+    /// Queues a compaction request. If the queue is full, `caller` is dropped without a result.
     pub fn request(&self, caller: oneshot::Sender<CompactionResult>) {
         let _ = self.callers.try_send(caller);
     }
 
-    /// After the last write: RocksDB gives up all its work in the background.
+    /// Cancels all RocksDB background work and joins the thread. Must be called after the last write.
     pub fn shutdown(self, rocks: &Rocks) {
         drop(self.callers);
         rocks.db().cancel_all_background_work(false);
@@ -62,7 +71,7 @@ impl Compactor {
 
 fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) {
     let (mut previous_deletions, mut due_checks) = (0, 0);
-    // What a compaction that failed has left is tried again only after all patience.
+    // After a failure, the next automatic compaction waits for the full `DEFERRED_CHECKS_MAX` checks.
     let mut last_failed = false;
     loop {
         let callers: Vec<_> = match requests.recv_timeout(CHECK_INTERVAL) {
@@ -81,16 +90,19 @@ fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) 
         let outcome = compact(&shared.rocks);
         match &outcome {
             Ok(c) => {
-                tracing::info!("the store was compacted from {} to {} MiB", c.bytes_before >> 20, c.bytes_after >> 20)
+                tracing::info!(bytes_before = c.bytes_before, bytes_after = c.bytes_after, "compaction finished")
             }
-            Err(reason) => tracing::warn!("{reason}"),
+            Err(error) => tracing::warn!(%error, "manual compaction failed"),
         }
         (due_checks, last_failed) = (0, outcome.is_err());
         callers.into_iter().for_each(|caller| _ = caller.send(outcome.clone()));
     }
 }
 
-/// Pruning is lazy: its last deletions may still wait in memory when the core calls them done.
+/// Waits until all queued persists are written.
+///
+/// Pruning uses lazy persists, so its last deletions may still be in the write queue when the core reports them as
+/// done.
 fn flush_lazy_writes(shared: &Shared) {
     let enqueued = shared.queue.flush_now();
     let written = || shared.written_persists.iter().map(|count| count.load(Ordering::Acquire)).sum::<u64>();
@@ -99,7 +111,7 @@ fn flush_lazy_writes(shared: &Shared) {
     }
 }
 
-/// Messages and deletions, in tables and in memory.
+/// Returns the number of messages and the number of tombstones in the `log` column family, including memtables.
 fn count_log_rows(rocks: &Rocks) -> (u64, u64) {
     let in_memory = |kind: &str| {
         let property = |memtable| rocks.property(Family::Log, &format!("rocksdb.num-{kind}-{memtable}"));
@@ -116,13 +128,14 @@ fn sst_files(rocks: &Rocks, family: Family) -> impl Iterator<Item = rocksdb::Liv
     rocks.db().live_files().into_iter().flatten().filter(move |file| file.column_family_name == family.name())
 }
 
+/// Flushes and fully compacts all column families, including all blob files.
 fn compact(rocks: &Rocks) -> CompactionResult {
-    let (db, to_error) = (rocks.db(), |e: rocksdb::Error| format!("the store cannot be compacted: {e}"));
-    // The write-ahead log goes when every family is flushed.
+    let (db, to_error) = (rocks.db(), |e: rocksdb::Error| format!("failed to compact the database: {e}"));
+    // RocksDB can delete the WAL files once every column family is flushed.
     Family::ALL.into_iter().try_for_each(|family| db.flush_cf(rocks.cf_handle(family))).map_err(to_error)?;
     let bytes_before = rocks.gauges().live_bytes;
     let old_files: Vec<String> = sst_files(rocks, Family::Log).map(|file| file.name).collect();
-    // Usually only the oldest quarter of the blob files is written anew.
+    // By default, blob garbage collection only rewrites the oldest 25% of the blob files.
     let set_blob_gc_cutoff =
         |cutoff| db.set_options_cf(rocks.cf_handle(Family::Log), &[("blob_garbage_collection_age_cutoff", cutoff)]);
     set_blob_gc_cutoff("1.0").map_err(to_error)?;
@@ -132,10 +145,11 @@ fn compact(rocks: &Rocks) -> CompactionResult {
         db.compact_range_cf_opt(rocks.cf_handle(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
     set_blob_gc_cutoff("0.25").map_err(to_error)?;
-    // That call tells no error.
+    // `compact_range_cf_opt` does not return errors, so check whether an old file with tombstones remains.
     if sst_files(rocks, Family::Log).any(|file| file.num_deletions > 0 && old_files.contains(&file.name)) {
         return Err(format!(
-            "the store was not compacted: the server stops, a table is damaged, or the disk lacks up to {} MiB beside its reserve",
+            "compaction did not complete: the server is shutting down, an SST file is corrupt, or disk space is low \
+             (compaction needs up to {} MiB in addition to the reserve)",
             bytes_before >> 20
         ));
     }

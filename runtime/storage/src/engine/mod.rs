@@ -1,9 +1,11 @@
-//! The storage thread: takes what all shards started, writes it as one batch, syncs once, completes; the next batch gathers
-//! meanwhile.
+//! [`Storage`] and its storage thread, which group-commits the writes of all shards.
 //!
-//! Every write is followed by a sync before the next write. So the WAL never has more than one unsynced batch, and a crash
-//! leaves a prefix of whole batches: only the last one can be missing or torn. The check at the next start rests on it
-//! ([`crate::wal`]). This is also why lazy persists wait in memory for others, not in the WAL.
+//! In each round, the thread combines the queued persists into one RocksDB write batch, writes it, syncs the WAL once,
+//! and delivers the completions. New persists queue up for the next round in the meantime.
+//!
+//! Every write is synced before the next write starts, so the WAL never has more than one unsynced batch. After a
+//! crash, only the last batch can be missing or torn. The startup check in `wal.rs` relies on this. For the same
+//! reason, lazy persists wait in the write queue, and not unsynced in the WAL.
 
 pub(crate) mod compact;
 pub(crate) mod readers;
@@ -34,10 +36,14 @@ use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_util::sync::lock;
 
-/// Takes completions, called once for each shard and round, from the storage's threads. It must not block.
+/// A callback that delivers a batch of completions to a shard.
+///
+/// The storage thread calls it once per shard and round, and reader threads call it once per load. It must not block.
 pub type CompletionSink = Box<dyn Fn(ShardId, Vec<(OpId, Completion)>) + Send + Sync>;
 
-/// What the threads and the shards share. The database comes first: it is closed before the lock of its directory ends.
+/// State shared by the storage threads and the shards.
+///
+/// `rocks` must be declared before `dir`, so that the database is closed before the directory lock is released.
 pub(crate) struct Shared {
     pub rocks: Rocks,
     pub dir: DataDir,
@@ -47,21 +53,21 @@ pub(crate) struct Shared {
     pub queue: WriteQueue,
     pub jobs: Arc<ReadQueue>,
     pub corruption: CorruptionReporter,
-    /// Held for each write, and by whoever holds writes back.
+    /// Held during each write. A backup also holds it to pause writes.
     write_lock: Mutex<()>,
-    /// Persists of each shard that are in the database.
+    /// The number of persists written to the database (but not necessarily synced), indexed by shard.
     pub written_persists: Box<[AtomicU64]>,
 }
 
 impl Shared {
-    /// Whether the first `count` persists of the shard are in the database.
+    /// Returns whether the first `count` persists of `shard` have been written to the database.
     pub fn has_written(&self, shard: ShardId, count: u64) -> bool {
-        // Acquire: pairs with the storage thread, which counts after it has written.
+        // Pairs with the `Release` increment that the storage thread does after each write.
         self.written_persists[usize::from(shard.0)].load(Ordering::Acquire) >= count
     }
 }
 
-/// The running storage of a node.
+/// The storage engine of a node: the open database and the threads that write, read and compact it.
 pub struct Storage {
     shared: Arc<Shared>,
     writer: Option<JoinHandle<Result<(), StoreFault>>>,
@@ -71,10 +77,11 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Checks and opens the database, and starts the threads. Gives one [`ShardStore`] for each shard, in order.
+    /// Checks and opens the database, and starts the storage threads. Also returns one [`ShardStore`] per shard, in
+    /// shard order.
     ///
     /// # Errors
-    /// The data is damaged, or cannot be opened.
+    /// Fails if the data is corrupt, the database cannot be opened, or a thread cannot be spawned.
     pub fn start(
         dir: DataDir,
         shards: u8,
@@ -116,10 +123,12 @@ impl Storage {
         Ok((storage, stores))
     }
 
-    /// Tells from now on when space is low, the first time before it returns.
+    /// Starts monitoring free disk space, and calls `on_low_space` whenever space becomes low or recovers.
+    ///
+    /// If space is already low, the first call happens before this method returns.
     ///
     /// # Errors
-    /// No thread for it could be started.
+    /// Fails if the monitor thread cannot be spawned.
     pub fn watch_space(&mut self, on_low_space: OnLowSpace) -> io::Result<()> {
         let options = &self.shared.options;
         let free_space_override = options.faults.free_space.clone();
@@ -131,18 +140,21 @@ impl Storage {
         Ok(())
     }
 
-    /// Whether the shards were told that space is low, and the bytes that are free.
+    /// Returns whether disk space is low, and the free space in bytes. Returns `(false, 0)` before
+    /// [`Self::watch_space`] is called.
     #[must_use]
     pub fn space_status(&self) -> (bool, u64) {
         self.space_monitor.as_ref().map_or((false, 0), |monitor| (monitor.is_low(), monitor.available()))
     }
 
+    /// Returns the data directory, which stays locked while the database is open.
     #[must_use]
     pub fn dir(&self) -> &DataDir {
         &self.shared.dir
     }
 
-    /// What a probe is told beside that the node serves: a name, and why and what to do.
+    /// Returns the warnings for the `/readyz` response, as pairs of a JSON key and a message with the cause and the
+    /// remedy.
     #[must_use]
     pub fn health_warnings(&self) -> Vec<(&'static str, String)> {
         let mut health_warnings = Vec::new();
@@ -150,41 +162,47 @@ impl Storage {
         if low {
             let (free, reserve) = (free >> 20, self.shared.options.reserve_bytes >> 20);
             let text = format!(
-                "messages and changes are refused: {free} MiB are free on the disk of the data directory, and {reserve} MiB are \
-                 kept in reserve. Free some space or enlarge the disk; nothing has to be restarted."
+                "disk space is low, so new messages and changes are rejected: {free} MiB are free on the data \
+                 directory's disk, and the reserve is {reserve} MiB. Free some space or enlarge the disk; no restart \
+                 is needed."
             );
             health_warnings.push(("refusing", text));
         }
         if self.corruption_errors() > 0 {
-            let text = "some of the data on disk is damaged; what needs it is refused, everything else is served. The log names the \
-                        files and says what to do.";
+            let text = "some data on disk is corrupt. Requests that need this data are rejected; all others are \
+                served. See \
+                 the server log for the affected files and the remedy.";
             health_warnings.push(("data_corrupt", text.to_owned()));
         }
         health_warnings
     }
 
-    /// The database as it is now. Nothing more is written while the guard lives.
+    /// Takes a snapshot of the database and pauses all writes until the returned guard is dropped.
     pub fn pause_writes_and_snapshot(&self) -> (DbSnapshot<'_>, MutexGuard<'_, ()>) {
         let write_guard = lock(&self.shared.write_lock);
         (DbSnapshot::new(&self.shared.rocks), write_guard)
     }
 
-    /// Reads what is written, on the caller's thread and beside the shards. Lazy writes may still be missing.
+    /// Calls `read` with a view of the database on the current thread, bypassing the shards.
+    ///
+    /// Each read sees the latest written data. Lazy persists that are still queued are not visible.
     pub fn inspect<T>(&self, read: impl FnOnce(&dyn wukong_api::store::Snapshot) -> T) -> T {
         read(&crate::view::latest_view(&self.shared.rocks, &self.shared.corruption))
     }
 
-    /// Reads and compactions that met damage.
+    /// Returns the number of reads and compactions that detected corruption since the storage started.
     #[must_use]
     pub fn corruption_errors(&self) -> u64 {
         self.shared.corruption.errors.get()
     }
 
+    /// Returns the current values of the storage counters and latency histograms.
     #[must_use]
     pub fn sample(&self) -> StorageSample {
         self.shared.stats.sample()
     }
 
+    /// Queries RocksDB for its current memory and disk usage.
     #[must_use]
     pub fn gauges(&self) -> RocksGauges {
         self.shared.rocks.gauges()
@@ -195,7 +213,9 @@ impl Storage {
         &self.shared.rocks
     }
 
-    /// Writes all tables anew, without what was deleted. No answer comes if too many ask at once.
+    /// Requests a full compaction, which reclaims the disk space of deleted rows.
+    ///
+    /// The returned receiver yields the result. It is closed without a result if too many requests are queued.
     #[must_use]
     pub fn compact(&self) -> tokio::sync::oneshot::Receiver<compact::CompactionResult> {
         let (caller, result_rx) = tokio::sync::oneshot::channel();
@@ -205,18 +225,19 @@ impl Storage {
         result_rx
     }
 
-    /// Finishes everything that was started, and ends the threads. The database itself is closed, and the directory free,
-    /// when the last [`ShardStore`] is gone too.
+    /// Completes all pending operations and stops the threads.
+    ///
+    /// The database is closed and the directory is unlocked once the last [`ShardStore`] is also dropped.
     ///
     /// # Errors
-    /// A write or sync had failed.
+    /// Returns the first fault if any write or sync failed while the storage was running.
     pub fn close(mut self) -> Result<(), StoreFault> {
         self.shutdown()
     }
 
     fn shutdown(&mut self) -> Result<(), StoreFault> {
         self.shared.queue.stop();
-        // A panic has aborted the process, so a join that fails cannot happen.
+        // The join cannot fail, because a panic in the storage thread aborts the process.
         let outcome = self.writer.take().map_or(Ok(()), |w| w.join().unwrap_or(Err(StoreFault::Io)));
         if let Some(compactor) = self.compactor.take() {
             compactor.shutdown(&self.shared.rocks);
@@ -235,12 +256,14 @@ impl Drop for Storage {
     }
 }
 
+/// Checks for data loss, truncates a torn WAL tail, and opens the database for writing.
 fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<ReadQueue>) -> Result<(Rocks, SyncedSeqFile), OpenError> {
     let db = dir.db_path();
     let precheck = precheck::check_before_open(&db, &dir.synced_seq_path())?;
     let synced_seq = precheck.synced_seq.unwrap_or(0);
     if synced_seq > 0 && db.exists() && precheck.wal.last_seq.is_none_or(|last| last < synced_seq) {
-        // The log alone does not tell whether its end is there. To open the database in order to write would change what it has.
+        // The WAL alone does not show whether the synced writes exist, because they may be in SST files. Check in
+        // read-only mode, since a read-write open would modify the files.
         synced_seq::check_no_data_loss(
             &db,
             &dir.synced_seq_path(),
@@ -252,28 +275,36 @@ fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<ReadQueue>) -> Resul
         torn.truncate()?;
     }
     let synced_seq_file = SyncedSeqFile::open(&dir.synced_seq_path())?;
-    // RocksDB syncs what is in its folder, but not the folder's own name.
+    // RocksDB syncs the contents of its directory, but not the directory's entry in its parent.
     std::fs::create_dir_all(&db)
         .and_then(|()| crate::file::sync_dir(dir.path()))
-        .map_err(OpenError::io(format!("make {} durable", db.display())))?;
+        .map_err(OpenError::io(format!("create and sync {}", db.display())))?;
     let rocks = Rocks::open(&db, options, compaction_error_handler(jobs)).map_err(|e| to_open_error(&db, &e))?;
     let latest = rocks.latest_seq();
     synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), synced_seq_file.seq(), latest)?;
     if precheck.synced_seq.is_none() && latest > 0 {
         tracing::warn!(
-            latest,
-            "there was no floor file: a loss of acknowledged data before now would not have been noticed"
+            path = %dir.synced_seq_path().display(),
+            latest_seq = latest,
+            "synced sequence number file was missing; any earlier loss of acknowledged writes cannot be detected"
         );
     }
     let truncated_bytes = precheck.wal.torn.map_or(0, |torn| torn.bytes);
     tracing::info!(
-        path = %db.display(), latest, floor = synced_seq_file.seq(), wal_files = precheck.wal.files, wal_bytes = precheck.wal.bytes, truncated_bytes,
+        path = %db.display(),
+        latest_seq = latest,
+        synced_seq = synced_seq_file.seq(),
+        wal_files = precheck.wal.files,
+        wal_bytes = precheck.wal.bytes,
+        wal_truncated_bytes = truncated_bytes,
         "the database is open"
     );
     Ok((rocks, synced_seq_file))
 }
 
-/// A compaction writes tables anew that are there already: when it fails for these reasons nothing is lost, so writes go on.
+/// Returns the handler that decides whether writes continue after a compaction error.
+///
+/// A compaction only rewrites existing SST files, so no data is lost if it fails on corruption or on a resource limit.
 fn compaction_error_handler(jobs: &Arc<ReadQueue>) -> OnCompactionError {
     let jobs = Arc::clone(jobs);
     Box::new(move |error| match classify_error_text(error) {
@@ -281,17 +312,17 @@ fn compaction_error_handler(jobs: &Arc<ReadQueue>) -> OnCompactionError {
             jobs.push_compaction_error(error);
             true
         }
-        // Tried again in a second.
+        // RocksDB retries the compaction after one second.
         StoreFault::ResourceLimit => true,
         StoreFault::Io | StoreFault::Full => false,
     })
 }
 
-/// The storage thread's own state.
+/// The state of the storage thread.
 struct Writer {
     shared: Arc<Shared>,
     synced_seq_file: SyncedSeqFile,
-    /// The first failure. After it nothing is written: what reached the disk is unknown.
+    /// The first write or sync failure. Nothing is written after it, because the state on disk is unknown.
     first_fault: Option<StoreFault>,
 }
 
@@ -315,17 +346,17 @@ impl Writer {
         self.first_fault.map_or(Ok(()), Err)
     }
 
-    fn commit_round(&mut self, commit_round: &[Persist]) -> Result<(), StoreFault> {
+    fn commit_round(&mut self, round: &[Persist]) -> Result<(), StoreFault> {
         if let Some(fault) = self.first_fault {
             return Err(fault);
         }
-        let wrote = self.write(commit_round)?;
-        // The rows can be seen now; whoever waits for them need not wait for the sync.
+        let wrote = self.write(round)?;
+        // The rows are now readable, so blocked loads do not have to wait for the sync.
         self.release_loads();
         if wrote { self.sync() } else { Ok(()) }
     }
 
-    /// False when there was no row to write.
+    /// Writes the persists of one round as a single batch. Returns false if they contain no rows.
     fn write(&mut self, round: &[Persist]) -> Result<bool, StoreFault> {
         let start = Instant::now();
         let write_guard = lock(&self.shared.write_lock);
@@ -358,14 +389,15 @@ impl Writer {
             thread::sleep(Duration::from_millis(10));
         }
         if faults.fail_sync.as_ref().is_some_and(|file| file.exists()) {
-            return Err(self.fail("sync", "a test asked for this failure", StoreFault::Io));
+            return Err(self.fail("sync", "injected sync failure", StoreFault::Io));
         }
         thread::sleep(faults.sync_delay);
         if faults.unsafe_no_sync {
             return Ok(());
         }
         if let Err(e) = shared.rocks.sync() {
-            // The kernel may have dropped what it could not write: a second sync that succeeds would prove nothing.
+            // Never retry: the kernel may have dropped the dirty pages, so a second sync could succeed without writing
+            // them.
             return Err(self.fail("sync", e.as_ref(), classify_error(&e)));
         }
         shared.stats.sync.record(start.elapsed());
@@ -378,15 +410,20 @@ impl Writer {
     fn check_synced_seq_write(&mut self, outcome: io::Result<()>) {
         if let Err(e) = outcome {
             let text = e.to_string();
-            self.fail("write the floor file", &text, classify_error_text(&text));
+            self.fail("write the synced sequence number file", &text, classify_error_text(&text));
         }
     }
 
+    /// Logs a failure and puts the storage into the failed state. Returns the fault to report to the shards.
     fn fail(&mut self, operation: &'static str, error: &str, fault: StoreFault) -> StoreFault {
-        // A batch that the database refuses for whatever reason is unwritten all the same; what people can help has a name of its
-        // own.
+        // `Corrupt` only applies to reads; a rejected write is an I/O fault. `Full` and `ResourceLimit` stay distinct
+        // because the operator can fix them.
         let fault = if fault == StoreFault::Corrupt { StoreFault::Io } else { fault };
-        tracing::error!(operation, error, "the storage failed: nothing more is acknowledged, the node has to end");
+        tracing::error!(
+            operation,
+            error,
+            "storage failure; no more writes will be acknowledged and the node must shut down"
+        );
         self.first_fault.get_or_insert(fault);
         self.shared.stats.failed.set(1);
         fault
@@ -404,12 +441,13 @@ impl Writer {
         }
     }
 
-    /// Hands loads whose writes are done to the readers; those whose writes failed fail.
+    /// Passes blocked loads whose persists are written to the reader threads. After a storage failure, fails the
+    /// remaining blocked loads.
     fn release_loads(&self) {
         let shared = &*self.shared;
         let is_ready = |w: &BlockedLoad| shared.has_written(w.shard, w.persists_required);
         for BlockedLoad { shard, op, load, .. } in shared.queue.take_loads(is_ready) {
-            // The readers end after this thread.
+            // The push cannot fail, because the read queue is only closed after this thread exits.
             let _ = shared.jobs.push(ReadJob { shard, op, load });
         }
         if let Some(fault) = self.first_fault {
@@ -420,13 +458,14 @@ impl Writer {
     }
 }
 
-/// No half-dead node: a thread of the storage that panics takes the process with it.
+/// A guard that aborts the process if its thread panics, so that the node does not keep running without a storage
+/// thread.
 pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
-            tracing::error!("a storage thread panicked: the process ends");
+            tracing::error!("storage thread panicked; aborting the process");
             std::process::abort();
         }
     }

@@ -1,4 +1,4 @@
-//! The reader threads: loads that memory could not answer in the reactor.
+//! The reader threads. They execute the loads that a shard cannot serve inline from memory.
 
 use crate::engine::{AbortOnPanic, Shared};
 use crate::queue::lock;
@@ -12,18 +12,19 @@ use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_api::store::{Family, Load, QueryResult};
 
-/// A read that lacks files is tried again so often, and so long after.
+/// Maximum number of retries for a read that hits a resource limit, such as the file descriptor limit.
 const RETRIES_MAX: u32 = 10;
+/// Delay before each retry.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A load that may run at any time from now on.
+/// A load that is ready to run, because all persists that it must see are written.
 pub struct ReadJob {
     pub shard: ShardId,
     pub op: OpId,
     pub load: Load,
 }
 
-/// Jobs waiting; bounded by the loads that the core has in flight.
+/// The work queue of the reader threads. Its length is bounded by the number of loads that the core has in flight.
 #[derive(Default)]
 pub struct ReadQueue {
     inner: Mutex<Inner>,
@@ -33,13 +34,13 @@ pub struct ReadQueue {
 #[derive(Default)]
 struct Inner {
     pending: VecDeque<ReadJob>,
-    /// Compactions that met damage, by their errors.
+    /// Error messages of compactions that detected corruption.
     compaction_errors: Vec<String>,
     closed: bool,
 }
 
 impl ReadQueue {
-    /// Gives the job back when the readers have ended.
+    /// Queues a job. Returns the job as an error if the queue is closed.
     pub fn push(&self, job: ReadJob) -> Result<(), ReadJob> {
         let mut inner = lock(&self.inner);
         if inner.closed {
@@ -51,13 +52,14 @@ impl ReadQueue {
         Ok(())
     }
 
-    /// A compaction met damage: it is not to be tried again and again.
+    /// Reports a compaction that detected corruption. A reader thread then disables compaction, so that RocksDB does
+    /// not retry it forever.
     pub fn push_compaction_error(&self, error: &str) {
         lock(&self.inner).compaction_errors.push(error.to_owned());
         self.wake.notify_one();
     }
 
-    /// The readers finish what waits, and end.
+    /// Closes the queue. The reader threads finish the queued jobs and exit.
     pub fn close(&self) {
         lock(&self.inner).closed = true;
         self.wake.notify_all();
@@ -82,10 +84,11 @@ impl ReadQueue {
 
 enum ReaderTask {
     Read(ReadJob),
+    /// Disables compaction of the column families affected by this error message.
     DisableCompaction(String),
 }
 
-/// Body of a reader thread.
+/// Runs a reader thread until the queue is closed and empty.
 pub fn run(shared: &Shared) {
     let _guard = AbortOnPanic;
     while let Some(task) = shared.jobs.next() {
@@ -99,7 +102,8 @@ pub fn run(shared: &Shared) {
     }
 }
 
-/// For want of files a read is tried again for a while: whoever has them may give some back.
+/// Executes a load, and retries it for up to a second if it hits a resource limit. File descriptors may be released in
+/// the meantime.
 fn read_with_retry(shared: &Shared, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
     let hit_resource_limit = |found: &Result<Vec<QueryResult>, StoreFault>| {
         found.as_ref().is_ok_and(|f| f.contains(&QueryResult::Unreadable(StoreFault::ResourceLimit)))
@@ -121,6 +125,8 @@ fn disable_compaction(shared: &Shared, error: &str) {
             let names: Vec<&str> = families.into_iter().map(Family::name).collect();
             shared.corruption.report_compaction_error(error, &names.join(", "));
         }
-        Err(e) => tracing::error!("a compaction that meets damage cannot be stopped, and is tried every second: {e}"),
+        Err(error) => {
+            tracing::error!(%error, "failed to disable compaction of corrupt data; RocksDB will retry it every second");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! A shard's hand on the storage.
+//! The per-shard handle to the storage. Implements the core's `Store` trait.
 
 use super::readers::ReadJob;
 use crate::engine::Shared;
@@ -11,8 +11,9 @@ use wukong_api::state_machine::Store;
 use wukong_api::store::{Load, WriteBatch};
 use wukong_api::{Completion, PersistClass};
 
-/// Starts the persists and loads of one shard. There is one for each shard, and it counts what it started: that is how a
-/// load knows which writes it has to see.
+/// The handle through which one shard starts persists and loads.
+///
+/// The handle counts the persists that it has started, so each load knows which writes it must wait for.
 pub struct ShardStore {
     shared: Arc<Shared>,
     shard: ShardId,
@@ -24,7 +25,11 @@ impl ShardStore {
         Self { shared, shard, started_persists: 0 }
     }
 
-    /// Starts a write. Never blocks. The completion goes to the sink, in the order of the calls.
+    /// Queues a write without blocking. Completions are delivered to the sink in the order of the calls.
+    ///
+    /// # Panics
+    /// Panics if the write queue exceeds `queue_ops_max` or `queue_bytes_max` (see
+    /// [`StorageOptions`](crate::StorageOptions)).
     pub fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
         self.started_persists += 1;
         let persist = Persist { shard: self.shard, op, batch, class };
@@ -33,9 +38,11 @@ impl ShardStore {
         }
     }
 
-    /// Starts a read that sees every `persist` called before. When memory holds the answer it is returned at once and the
-    /// sink is not called; otherwise the sink gets it.
-    #[must_use = "an inline answer does not come through the sink"]
+    /// Starts a read that sees every earlier `persist` of this shard, unless `Load::needs_only_durable` is true.
+    ///
+    /// If the load is small and its data is in memory, returns the completion immediately and does not call the sink.
+    /// Otherwise returns `None`, and the completion is delivered to the sink.
+    #[must_use = "an inline completion is not delivered to the sink"]
     pub fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
         let shared = &*self.shared;
         let all_written = shared.has_written(self.shard, self.started_persists) || load.needs_only_durable();
@@ -52,7 +59,8 @@ impl ShardStore {
         None
     }
 
-    /// For a load whose writes were not done a moment ago.
+    /// Queues a load to run after this shard's pending persists are written. They may have been written since the
+    /// caller checked.
     pub(crate) fn read_when_written(&self, op: OpId, load: Load) {
         let blocked = BlockedLoad { shard: self.shard, op, load, persists_required: self.started_persists };
         let is_ready = |w: &BlockedLoad| self.shared.has_written(w.shard, w.persists_required);
@@ -63,14 +71,14 @@ impl ShardStore {
         }
     }
 
-    /// Nothing to wait for, so not behind a sync that may be going on.
+    /// Sends a load directly to the reader threads, so it does not wait for a sync that is in progress.
     fn read(&self, op: OpId, load: Load) {
         if self.shared.jobs.push(ReadJob { shard: self.shard, op, load }).is_err() {
             self.complete(op, Completion::Loaded(Err(StoreFault::Io)));
         }
     }
 
-    /// The storage has ended: what is started now fails at once.
+    /// Delivers a completion from the calling thread. Used to fail operations that start after shutdown.
     fn complete(&self, op: OpId, completion: Completion) {
         (self.shared.sink)(self.shard, vec![(op, completion)]);
     }

@@ -1,4 +1,4 @@
-//! What the block cache spares the disk.
+//! Tests that the block cache avoids repeated disk reads.
 
 use super::{ScratchDir, StorageOptions, World};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
@@ -6,7 +6,7 @@ use wukong_api::store::{Family, WriteBatch};
 
 #[test]
 fn bloom_filter_of_large_sst_file_is_read_once() {
-    // Their filter is a fiftieth of the cache.
+    // The Bloom filter for this many keys is about 1/50 of the block cache.
     const KEYS: u64 = 500_000;
     let folder = ScratchDir::new();
     let options = StorageOptions { block_cache_bytes: 32 << 20, ..StorageOptions::default() };
@@ -14,7 +14,7 @@ fn bloom_filter_of_large_sst_file_is_read_once() {
     let mut batch = WriteBatch::new();
     (0..KEYS).for_each(|n| batch.put(Family::Index, &(2 * n).to_be_bytes(), &[]));
     world.persist(0, batch).unwrap();
-    // Filters of the first level are pinned.
+    // Move the file out of L0, where filter blocks are pinned.
     world.storage().compact().blocking_recv().unwrap().unwrap();
     let rocks = world.storage().rocks();
     set_perf_stats(PerfStatsLevel::EnableCount);
@@ -24,7 +24,7 @@ fn bloom_filter_of_large_sst_file_is_read_once() {
         assert_eq!(rocks.db().get_cf(rocks.cf_handle(Family::Index), absent.to_be_bytes()), Ok(None));
     }
     let (bytes_read, filter_bytes) = (perf.metric(PerfMetric::BlockReadByte), KEYS * 10 / 8);
-    assert!(perf.metric(PerfMetric::BloomSstMissCount) > 90, "the filter was asked");
-    assert!(bytes_read < 2 * filter_bytes, "{bytes_read} bytes were read for a filter of {filter_bytes}");
+    assert!(perf.metric(PerfMetric::BloomSstMissCount) > 90, "the lookups must use the Bloom filter");
+    assert!(bytes_read < 2 * filter_bytes, "read {bytes_read} bytes for a filter of {filter_bytes} bytes");
     world.close().unwrap();
 }

@@ -1,4 +1,4 @@
-//! What docs/internals/storage.md promises of the storage thread.
+//! Tests the guarantees of the storage thread that docs/internals/storage.md lists.
 
 use super::*;
 use crate::FaultInjection;
@@ -29,15 +29,16 @@ fn load_waits_for_write_but_not_for_sync() {
     let stall_guard = StallGuard(stall);
     let op = world.start_persist(0, put("k", b"v"), PersistClass::Sync);
     assert_eq!(world.value("k").as_deref(), Some(&b"v"[..]));
-    assert!(world.completions.is_pending(ShardId(0), op), "completed without a sync");
-    // A second load of the shard needs nothing of the stalled thread, nor does one of another shard.
+    assert!(world.completions.is_pending(ShardId(0), op), "the persist completed without a sync");
+    // Further loads, from this shard or another one, do not depend on the stalled storage thread.
     assert_eq!(world.value("k").as_deref(), Some(&b"v"[..]));
     assert_eq!(world.load(1, get("none")).unwrap(), [QueryResult::Point(None)]);
     drop(stall_guard);
     assert_eq!(world.wait_persisted(0, op), Ok(()));
 }
 
-/// The shard looks, the storage thread writes and goes on to its sync, and only then is the load queued.
+/// Covers a race: the shard sees a pending persist, the storage thread writes it and starts the sync, and only then is
+/// the load queued.
 #[test]
 fn load_queued_just_after_write_does_not_wait_for_sync() {
     let scratch = ScratchDir::new();
@@ -53,7 +54,7 @@ fn load_queued_just_after_write_does_not_wait_for_sync() {
     assert!(matches!(world.completions.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(rows)) if rows == found));
 }
 
-/// Ends the stall also when the test fails: closing the storage waits for it.
+/// Ends the injected stall on drop. Otherwise a failing test would hang while closing the storage.
 struct StallGuard(PathBuf);
 
 impl Drop for StallGuard {
@@ -91,7 +92,7 @@ fn load_reads_one_consistent_snapshot() {
             bytes_max: 99,
             reverse: false,
         };
-        // Short ones in the reactor, long ones in a reader.
+        // Small loads run inline, and large loads run on a reader thread.
         for round in 0..600 {
             let queries = if round % 4 == 0 {
                 [vec![a.clone(); 200], vec![b.clone()]].concat()
@@ -102,7 +103,7 @@ fn load_reads_one_consistent_snapshot() {
             let op = OpId(1 << 32 | world.ops);
             let done = world.shards[0].load(op, Load { queries });
             let Completion::Loaded(Ok(found)) = done.unwrap_or_else(|| world.completions.get(ShardId(1), op)) else {
-                panic!("no answer")
+                panic!("the load failed")
             };
             let values: Vec<_> = found
                 .into_iter()
@@ -117,7 +118,7 @@ fn load_reads_one_consistent_snapshot() {
     });
 }
 
-/// Ends the other thread also when the test fails.
+/// Stops the writer thread on drop, even if the test fails.
 struct StopGuard<'a>(&'a std::sync::atomic::AtomicBool);
 
 impl Drop for StopGuard<'_> {
@@ -135,7 +136,7 @@ fn small_in_memory_load_completes_inline() {
     assert!(
         matches!(found, Some(Completion::Loaded(Ok(f))) if f == [QueryResult::Point(Some(Bytes::from_static(b"v")))])
     );
-    // Too much for the reactor, in memory or not.
+    // A large load does not run inline, even if its data is in memory.
     let large_load = Load { queries: vec![get("k").queries.remove(0); 1000] };
     assert!(world.shards[0].load(OpId(100), large_load).is_none());
     assert!(matches!(world.completions.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(f)) if f.len() == 1000));
@@ -157,7 +158,7 @@ fn completions_are_ordered_per_shard() {
     assert_eq!(world.completions.ops(ShardId(0)), expected[0]);
     assert_eq!(world.completions.ops(ShardId(1)), expected[1]);
     let sample = world.storage().sample();
-    assert_eq!(sample.syncs, sample.batches, "one sync for each batch");
+    assert_eq!(sample.syncs, sample.batches, "each batch must be synced exactly once");
     assert_eq!((sample.persists, sample.queue_ops, sample.queue_bytes), (2000, 0, 0));
 }
 
@@ -170,7 +171,7 @@ fn persists_queued_during_sync_share_next_batch() {
     fs::write(&stall, "").unwrap();
     let stall_guard = StallGuard(stall);
     world.start_persist(0, put("k", b"first"), PersistClass::Sync);
-    assert_eq!(world.value("k").as_deref(), Some(&b"first"[..]), "written, and its sync stands still");
+    assert_eq!(world.value("k").as_deref(), Some(&b"first"[..]), "the write must be visible while its sync is stalled");
     let ops: Vec<_> = (0..1000).map(|_| world.start_persist(0, put("k", b"v"), PersistClass::Sync)).collect();
     drop(stall_guard);
     assert_eq!(world.wait_persisted(0, ops[999]), Ok(()));
@@ -185,7 +186,7 @@ fn lazy_write_completes_after_delay() {
     let start = Instant::now();
     let op = world.start_persist(0, put("k", b"v"), PersistClass::Lazy);
     assert_eq!(world.wait_persisted(0, op), Ok(()));
-    assert!(start.elapsed() >= Duration::from_millis(150), "it waits for company");
+    assert!(start.elapsed() >= Duration::from_millis(150), "a lazy persist must wait for the full delay");
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn manual_compaction_flushes_lazy_writes() {
     let mut world = World::open(&scratch, long_lazy_delay()).unwrap();
     world.start_persist(0, put("k", b"v"), PersistClass::Lazy);
     let compacted = world.storage().compact().blocking_recv().unwrap().unwrap();
-    assert!(compacted.bytes_after > 0, "the row is in a table");
+    assert!(compacted.bytes_after > 0, "the row must be in an SST file");
 }
 
 #[test]
@@ -232,7 +233,7 @@ fn all_rows_survive_reopen() {
         for n in round * 100..(round + 1) * 100 {
             world.start_persist(0, put(&format!("k{n}"), &[n as u8; 300]), PersistClass::Lazy);
         }
-        // Dropped without close: the same.
+        // Dropping the storage must flush lazy persists, just like `close`.
         drop(world);
     }
 }
@@ -246,12 +247,12 @@ fn failed_sync_fails_all_later_persists() {
     world.persist(0, put("before", b"v")).unwrap();
     fs::write(&fail_sync_file, "").unwrap();
     assert_eq!(world.persist(0, put("k", b"v")), Err(StoreFault::Io));
-    // The disk works again, but what it holds is not known.
+    // Persists still fail after the disk recovers, because its contents are unknown.
     fs::remove_file(&fail_sync_file).unwrap();
     assert_eq!(world.persist(0, put("later", b"v")), Err(StoreFault::Io));
     let lazy = world.start_persist(1, put("lazy", b"v"), PersistClass::Lazy);
     assert_eq!(world.wait_persisted(1, lazy), Err(StoreFault::Io));
-    // A load that must see a failed write fails; others are served.
+    // A load fails if it depends on a failed persist. Both shards have one here.
     assert_eq!(world.load(0, get("before")), Err(StoreFault::Io));
     assert_eq!(world.load(1, get("before")), Err(StoreFault::Io));
     assert!(world.storage().sample().failed);

@@ -1,5 +1,5 @@
-//! Damaged files: acknowledged data is never dropped without a word, and what was never acknowledged keeps nobody from
-//! starting.
+//! Tests with corrupt files. Acknowledged data must never be lost silently, and a torn unacknowledged write must not
+//! prevent startup.
 
 use super::*;
 use crate::check_data;
@@ -16,7 +16,7 @@ fn row_value(n: usize) -> Vec<u8> {
     (0..700).map(|i| (n * 31 + i) as u8).collect()
 }
 
-/// A closed store with a WAL of several blocks, one batch for each row; gives the WAL that holds them.
+/// Creates and closes a store whose WAL spans several blocks, with one batch per row. Returns the path of the WAL file.
 fn fill_store(path: &Path) -> PathBuf {
     let mut world = World::start(path);
     for n in 0..ROWS {
@@ -35,7 +35,7 @@ fn list_wal_files(path: &Path) -> Vec<PathBuf> {
     wals
 }
 
-/// Starts, and holds the start against what `check-data` said before: one never refuses what the other lets pass.
+/// Runs `check_data`, opens the store, and asserts that both succeed or both fail with the same error.
 fn check_and_open(path: &Path) -> Result<World, OpenError> {
     if !path.join("IDENTITY").exists() {
         return World::open(path, StorageOptions::default());
@@ -47,7 +47,7 @@ fn check_and_open(path: &Path) -> Result<World, OpenError> {
 }
 
 fn open_error(path: &Path) -> String {
-    check_and_open(path).err().expect("refused").to_string()
+    check_and_open(path).err().expect("the open must fail").to_string()
 }
 
 fn assert_all_rows_present(world: &mut World) {
@@ -57,12 +57,12 @@ fn assert_all_rows_present(world: &mut World) {
 }
 
 fn assert_has_remedy(text: &str) {
-    for part in ["damaged", "In a cluster: keep the folder", "restore the last backup"] {
+    for part in ["corrupt", "On a cluster node, keep the data directory", "restore the last backup"] {
         assert!(text.contains(part), "{part}: {text}");
     }
 }
 
-/// Copies a folder of the tests: few files, one level of folders.
+/// Copies a directory recursively.
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -81,7 +81,7 @@ fn open_fails_if_wal_ends_below_synced_seq() {
     let scratch = ScratchDir::new();
     let wal = fill_store(&scratch);
     let bytes = fs::read(&wal).unwrap();
-    // In the middle of a record, and between two.
+    // Truncate both within a record and at a record boundary.
     for len in [bytes.len() - 100, bytes.len() / 2, 0] {
         let case = ScratchDir::new();
         copy_dir(&scratch, &case);
@@ -90,10 +90,10 @@ fn open_fails_if_wal_ends_below_synced_seq() {
         for _ in 0..2 {
             let text = open_error(&case);
             assert_has_remedy(&text);
-            assert!(text.contains("200"), "names the floor: {text}");
+            assert!(text.contains("200"), "the error must give the synced sequence number: {text}");
         }
         if len == bytes.len() - 100 {
-            assert!(fs::read(&truncated).unwrap() == bytes[..len], "the evidence was changed");
+            assert!(fs::read(&truncated).unwrap() == bytes[..len], "the failed open modified the WAL");
         }
     }
 }
@@ -127,7 +127,7 @@ fn open_fails_if_database_is_missing() {
     assert_has_remedy(&open_error(&scratch));
 }
 
-/// What a power cut may leave of a batch whose sync did not return: part of it, or its length without its content.
+/// A power loss during a sync can leave part of a batch, or its length without its contents.
 #[test]
 fn torn_wal_tail_is_truncated() {
     let scratch = ScratchDir::new();
@@ -136,7 +136,7 @@ fn torn_wal_tail_is_truncated() {
     let record = &bytes[..760];
     let mut zeros_inside = record.to_vec();
     zeros_inside[300..].fill(0);
-    // Longer than a block: its first part is whole, the second one is not.
+    // A batch that spans two blocks: the first fragment is valid, and the second is missing or invalid.
     let long_fragment = first_fragment(32 * 1024 - bytes.len() % (32 * 1024) - 7);
     let tails = [
         vec![0x55; 3],
@@ -162,7 +162,7 @@ fn torn_wal_tail_is_truncated() {
     }
 }
 
-/// A first part of a batch that fills the rest of a block, whole in itself.
+/// Returns a valid `FIRST` WAL record with `len` bytes of content.
 fn first_fragment(len: usize) -> Vec<u8> {
     let mut crc_input = vec![2];
     crc_input.extend_from_slice(&(ROWS as u64 + 1).to_le_bytes());
@@ -185,10 +185,10 @@ fn mid_wal_corruption_fails_open_and_leaves_file_unchanged() {
     type CorruptFn = fn(&mut Vec<u8>);
     let cases: [(&str, CorruptFn); 5] = [
         ("a flipped bit", |b| b[40_000] ^= 1),
-        ("a lost page", |b| b[40_960..45_056].fill(0)),
-        ("a lost block", |b| b[32_768..65_536].fill(0)),
-        ("a block in another's place", |b| b.copy_within(32_768..65_536, 65_536)),
-        // RocksDB alone takes these for a torn tail.
+        ("a zeroed page", |b| b[40_960..45_056].fill(0)),
+        ("a zeroed block", |b| b[32_768..65_536].fill(0)),
+        ("a misplaced block", |b| b.copy_within(32_768..65_536, 65_536)),
+        // RocksDB's own recovery would treat this as a torn tail.
         ("a flipped bit near the end", |b| {
             let at = b.len() - 2_000;
             b[at] ^= 1;
@@ -198,27 +198,28 @@ fn mid_wal_corruption_fails_open_and_leaves_file_unchanged() {
         let mut bad = good.clone();
         corrupt(&mut bad);
         fs::write(&wal, &bad).unwrap();
-        // Also when the floor is old, as after a power cut: good records behind the damage tell.
+        // Also test with a stale synced sequence number, as after a power loss. The valid records after the corrupt one
+        // still reveal the corruption.
         for synced_seq_content in [fs::read(&synced_seq_path).unwrap(), old_synced_seq.clone()] {
             fs::write(scratch.join("floor"), synced_seq_content).unwrap();
             let text = open_error(&scratch);
             assert_has_remedy(&text);
             assert!(text.contains(wal.file_name().unwrap().to_str().unwrap()), "{description}: {text}");
-            assert!(fs::read(&wal).unwrap() == bad, "{description}: the evidence was changed");
+            assert!(fs::read(&wal).unwrap() == bad, "{description}: the failed open modified the WAL");
         }
     }
     fs::write(&wal, good).unwrap();
     assert_all_rows_present(&mut check_and_open(&scratch).unwrap());
 }
 
-/// The whole promise in one test: after any single flipped bit of the WAL the store refuses, or has every row.
+/// A single flipped bit anywhere in the synced WAL must make the open fail.
 #[test]
 fn flipped_wal_bit_is_always_detected() {
     let scratch = ScratchDir::new();
     let wal = fill_store(&scratch);
     let good = fs::read(&wal).unwrap();
     let mut rng = Rng(3);
-    // Headers are where it is hard: the first record's, and those behind each block boundary.
+    // Record headers are the hardest case, so test the first header of each block as well as random offsets.
     let headers = (0..7).chain((1..4).flat_map(|b| (0..7).map(move |i| b * 32_768 + i)));
     let offsets: Vec<usize> = headers.chain((0..40).map(|_| rng.below(good.len() as u64) as usize)).collect();
     for at in offsets {
@@ -227,7 +228,7 @@ fn flipped_wal_bit_is_always_detected() {
         fs::write(&wal, bad).unwrap();
         match check_and_open(&scratch) {
             Err(e) => assert_has_remedy(&e.to_string()),
-            Ok(_) => panic!("byte {at} was flipped, and nobody noticed"),
+            Ok(_) => panic!("a flipped bit in byte {at} was not detected"),
         }
     }
 }
@@ -273,11 +274,11 @@ fn open_fails_if_current_or_manifest_is_corrupt() {
     assert_all_rows_present(&mut check_and_open(&scratch).unwrap());
 }
 
-/// A compaction that meets damage must not keep everybody from writing, now or after the next start.
+/// A compaction that detects corruption must not block writes, either immediately or after a restart.
 #[test]
 fn corrupt_sst_file_does_not_stop_writes() {
     let scratch = ScratchDir::new();
-    // Each start makes a table of what the log holds; the fourth one begins a compaction.
+    // Each start flushes the WAL to an SST file. The fourth file triggers a compaction.
     for round in 0..3 {
         let mut world = World::start(&scratch);
         for n in (round..ROWS).step_by(3) {
@@ -300,12 +301,12 @@ fn corrupt_sst_file_does_not_stop_writes() {
     let mut world = World::start(&scratch);
     let deadline = Instant::now() + Duration::from_secs(20);
     while world.storage().corruption_errors() == 0 {
-        assert!(Instant::now() < deadline, "no compaction met it");
+        assert!(Instant::now() < deadline, "no compaction detected the corruption");
         thread::sleep(Duration::from_millis(10));
     }
-    // It would be tried again after a second.
+    // RocksDB would retry the compaction after one second.
     thread::sleep(Duration::from_millis(2_500));
-    assert_eq!(world.storage().corruption_errors(), 1, "it is tried again and again");
+    assert_eq!(world.storage().corruption_errors(), 1, "the failed compaction was retried");
     world.persist(0, put("after", b"v")).unwrap();
     assert!(world.value("after").is_some());
     let found = (0..ROWS).map(|n| world.load(0, get(&row_key(n))).unwrap().remove(0));

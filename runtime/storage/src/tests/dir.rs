@@ -1,4 +1,4 @@
-//! The data directory: one process, one node, one format; and the self-check.
+//! Tests for the data directory (lock, identity, format version and incarnation) and for the startup self-check.
 
 use super::*;
 use crate::SelfCheck;
@@ -9,7 +9,7 @@ fn open(path: &Path) -> Result<DataDir, OpenError> {
 }
 
 fn open_error(path: &Path) -> String {
-    open(path).expect_err("refused").to_string()
+    open(path).expect_err("the open must fail").to_string()
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn open_fails_with_different_node_id() {
     drop(open(&scratch).unwrap());
     let text = DataDir::open(&scratch, NodeId(7), None).unwrap_err().to_string();
     assert!(text.contains("belongs to node 1") && text.contains("Set the node id to 1"), "{text}");
-    // Refused, so not opened: the count did not move.
+    // The failed open did not increment the incarnation.
     assert_eq!(open(&scratch).unwrap().incarnation().0, 2);
 }
 
@@ -72,7 +72,7 @@ fn unsupported_format_is_named_in_error() {
     assert!(text.contains("format 4") && text.contains("later"), "{text}");
 }
 
-/// A file as damage leaves it: cut, not text, and with each of its bits flipped.
+/// Returns corrupt versions of a file: truncated, not UTF-8, and with one bit flipped in each byte in turn.
 fn corrupt_variants(good: &[u8]) -> Vec<Vec<u8>> {
     let mut variants = vec![Vec::new(), b"\xff\xfe".to_vec(), good[..good.len() - 1].to_vec(), b"crc ".to_vec()];
     for at in 0..good.len() {
@@ -94,7 +94,7 @@ fn corrupt_identity_file_is_repaired_from_copy() {
         for (one, other) in [(0, 1), (1, 0)] {
             fs::write(&files[one], &bytes).unwrap();
             assert_eq!(open(&scratch).unwrap().identity(), identity);
-            assert!(fs::read(&files[one]).unwrap() == good, "written anew");
+            assert!(fs::read(&files[one]).unwrap() == good, "the corrupt copy must be rewritten");
             assert!(fs::read(&files[other]).unwrap() == good);
         }
         files.iter().for_each(|file| fs::write(file, &bytes).unwrap());
@@ -148,7 +148,7 @@ fn self_check_measures_disk_and_warns() {
     assert!(check.space.total >= check.space.available && check.space.available > 0);
     assert!(check.sync.max >= check.sync.p50 && check.sync.p50 > Duration::ZERO);
     assert!(check.files.hard >= check.files.soft);
-    assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 0, "leaves nothing behind");
+    assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 0, "the temporary file must be removed");
     let bad_check = SelfCheck {
         space: crate::FreeSpace { available: 1 << 20, total: 1 << 40 },
         sync: crate::SyncLatency { p50: Duration::from_millis(40), max: Duration::from_millis(90) },
@@ -164,7 +164,7 @@ fn space_warning_distinguishes_small_disk_from_full_disk() {
         crate::FreeSpace { available: available << 20, total: total << 20 }.warning(512 << 20)
     };
     for (available, total, words) in [
-        (300, 400, ["400 MiB in all", "below the reserve of 512 MiB"]),
+        (300, 400, ["400 MiB in total", "below the reserve of 512 MiB"]),
         (300, 100_000, ["300 MiB of 97.7 GiB are free", "below the reserve of 512 MiB"]),
         (600, 700, ["600 MiB of 700 MiB are free", "less than 512 MiB"]),
     ] {
@@ -184,6 +184,6 @@ fn upstream_data_dir_is_rejected_and_left_unchanged() {
             messages.iter().all(|message| message.contains("WuKongIM v2") && !message.contains("lost")),
             "{messages:?}"
         );
-        assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 1, "nothing was written");
+        assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 1, "the directory must not be modified");
     }
 }

@@ -1,4 +1,5 @@
-//! Merging tables on a small file system: it needs as much again as what it merges, and leaves the reserve alone.
+//! Tests compaction on a small file system. A compaction temporarily needs as much space as its input, and must not use
+//! the reserve.
 
 use super::{Rng, ScratchDir, StorageOptions, World};
 use crate::self_check::free_space;
@@ -10,13 +11,15 @@ use wukong_api::store::{Family, WriteBatch};
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 320 * MIB;
 const RESERVE_BYTES: u64 = 64 * MIB;
-/// Written twice: so many tables of so many mebibytes. Each time all are to be merged into one; for the second time there is no room.
+/// The number of SST files that `fill` writes, and the size of each in MiB. The test calls `fill` twice. There is
+/// enough space for a full compaction after the first call, but not after the second.
 const SST_COUNT_AND_MIB: (u32, u32) = (6, 16);
 
-/// In memory, as small as it says. `None`: this process may not mount.
+/// A mounted tmpfs of `DISK_BYTES`. Unmounted on drop.
 struct Tmpfs<'a>(&'a Path);
 
 impl<'a> Tmpfs<'a> {
+    /// Mounts the tmpfs at `path`. Returns `None` if the process is not allowed to mount.
     fn mount(path: &'a Path) -> Option<Self> {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_BYTES}"), "tmpfs"]).arg(path);
@@ -28,13 +31,19 @@ impl<'a> Tmpfs<'a> {
         free_space(self.0).unwrap().available
     }
 
-    /// The reserve is free until it is `done`. Merges have the lowest priority, so on a busy machine that takes long.
+    /// Asserts that the reserve stays free until `is_done` returns true.
+    ///
+    /// The timeout is long because compactions have the lowest CPU priority and are slow on a busy host.
     fn assert_reserve_free_until(&self, description: &str, is_done: impl Fn() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(300);
         while !is_done() {
             let free = self.free();
-            assert!(free >= RESERVE_BYTES, "{} MiB are left of the reserve while {description}", free / MIB);
-            assert!(Instant::now() < deadline, "waited in vain until {description}");
+            assert!(
+                free >= RESERVE_BYTES,
+                "only {} MiB of the reserve are free while waiting for {description}",
+                free / MIB
+            );
+            assert!(Instant::now() < deadline, "timed out waiting for {description}");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -46,7 +55,7 @@ impl Drop for Tmpfs<'_> {
     }
 }
 
-/// A mebibyte of messages that cannot be made smaller, anywhere in the log.
+/// Returns a batch of 1 MiB of incompressible values with random keys in the `log` column family.
 fn random_messages(rng: &mut Rng) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for _ in 0..1024 {
@@ -56,7 +65,10 @@ fn random_messages(rng: &mut Rng) -> WriteBatch {
     batch
 }
 
-/// Merges begin only when all is in tables. What is written beside one may take of the reserve: how that is told is tested in space.rs.
+/// Writes SST files with compaction disabled, and then enables it.
+///
+/// Writes that run concurrently with a compaction may use the reserve. The test in `space.rs` covers how that is
+/// reported.
 fn fill(world: &mut World, disk: &Tmpfs<'_>, rng: &mut Rng) {
     let set_compactions_disabled = |world: &World, disabled| {
         let rocks = world.storage().rocks();
@@ -67,7 +79,7 @@ fn fill(world: &mut World, disk: &Tmpfs<'_>, rng: &mut Rng) {
         (0..SST_COUNT_AND_MIB.1).for_each(|_| world.persist(0, random_messages(rng)).unwrap());
         let rocks = world.storage().rocks();
         Family::ALL.into_iter().for_each(|family| rocks.db().flush_cf(rocks.cf_handle(family)).unwrap());
-        disk.assert_reserve_free_until("old files go", || {
+        disk.assert_reserve_free_until("obsolete files to be deleted", || {
             disk.free() + rocks.gauges().live_bytes > DISK_BYTES - 16 * MIB
         });
     }
@@ -90,13 +102,13 @@ fn compaction_does_not_use_disk_reserve() {
     let mut rng = Rng(1);
     fill(&mut world, &disk, &mut rng);
     let rocks = world.storage().rocks();
-    disk.assert_reserve_free_until("tables are merged", || {
+    disk.assert_reserve_free_until("the compaction to finish", || {
         rocks.db().live_files().unwrap().iter().any(|file| file.level > 0) && disk.free() > DISK_BYTES / 2
     });
     fill(&mut world, &disk, &mut rng);
-    // Merges that have no room are tried every second.
+    // RocksDB retries a compaction that lacks space every second.
     let deadline = Instant::now() + Duration::from_secs(3);
-    disk.assert_reserve_free_until("merges have no room", || Instant::now() > deadline);
+    disk.assert_reserve_free_until("compaction retries", || Instant::now() > deadline);
     world.persist(0, random_messages(&mut rng)).unwrap();
     world.close().unwrap();
 }

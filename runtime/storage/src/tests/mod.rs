@@ -1,4 +1,4 @@
-//! Tests against a real RocksDB in a folder that is removed again.
+//! Test helpers for running the storage against a real RocksDB in a temporary directory.
 
 mod cache;
 mod contract;
@@ -22,7 +22,7 @@ use wukong_api::{Completion, PersistClass};
 
 const NODE: NodeId = NodeId(1);
 
-/// A folder of its own.
+/// A unique temporary directory that is deleted on drop.
 pub(crate) struct ScratchDir(PathBuf);
 
 impl ScratchDir {
@@ -31,7 +31,7 @@ impl ScratchDir {
         let n = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("wukong-storage-{}-{n}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).expect("scratch folder");
+        fs::create_dir_all(&path).expect("failed to create the scratch directory");
         Self(path)
     }
 }
@@ -49,7 +49,7 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Collects completions.
+/// Records the completions that the storage delivers, and lets a test wait for them.
 #[derive(Clone, Default)]
 struct CompletionLog(Arc<(Mutex<Vec<CompletedOp>>, Condvar)>);
 
@@ -70,7 +70,7 @@ impl CompletionLog {
     }
 
     fn get(&self, shard: ShardId, op: OpId) -> Completion {
-        self.find(shard, op, Duration::from_secs(60)).expect("completes")
+        self.find(shard, op, Duration::from_secs(60)).expect("the operation did not complete in time")
     }
 
     fn is_pending(&self, shard: ShardId, op: OpId) -> bool {
@@ -82,11 +82,12 @@ impl CompletionLog {
     }
 }
 
-/// A storage with its shards, and what they were told.
+/// A running storage with two shards and their recorded completions.
 struct World {
     storage: Option<Storage>,
     shards: Vec<ShardStore>,
     completions: CompletionLog,
+    /// The last operation id used.
     ops: u64,
 }
 
@@ -116,7 +117,7 @@ impl World {
     fn wait_persisted(&self, shard: u8, op: OpId) -> Result<(), StoreFault> {
         match self.completions.get(ShardId(shard), op) {
             Completion::Persisted(outcome) => outcome,
-            Completion::Loaded(_) => panic!("a load's answer to a persist"),
+            Completion::Loaded(_) => panic!("a persist completed as a load"),
         }
     }
 
@@ -131,14 +132,14 @@ impl World {
         let done = self.shards[usize::from(shard)].load(op, load);
         match done.unwrap_or_else(|| self.completions.get(ShardId(shard), op)) {
             Completion::Loaded(found) => found,
-            Completion::Persisted(_) => panic!("a persist's answer to a load"),
+            Completion::Persisted(_) => panic!("a load completed as a persist"),
         }
     }
 
     fn value(&mut self, key: &str) -> Option<Bytes> {
         match self.load(0, get(key)).unwrap().remove(0) {
             QueryResult::Point(value) => value,
-            other => panic!("{other:?} for a point"),
+            other => panic!("expected a point result, got {other:?}"),
         }
     }
 
@@ -157,7 +158,7 @@ fn get(key: &str) -> Load {
     Load { queries: vec![Query::Get { family: Family::Meta, key: Bytes::copy_from_slice(key.as_bytes()) }] }
 }
 
-/// A small generator: the tests are the same on every run.
+/// A `SplitMix64` generator, which keeps the tests deterministic.
 struct Rng(u64);
 
 impl Rng {

@@ -1,4 +1,5 @@
-//! Random writes and reads against a map, with the core's own definition of an answer.
+//! A model-based test: applies random writes and reads to both RocksDB and the core's `MemoryStore`, and compares the
+//! results.
 
 use super::*;
 use wukong_api::store::{MemoryStore, execute_load};
@@ -7,7 +8,8 @@ fn random_family(rng: &mut Rng) -> Family {
     Family::ALL[rng.below(6) as usize]
 }
 
-/// Few keys, some of them prefixes of others; each shard has its own, as slots do.
+/// Returns a key from a small key space in which some keys are prefixes of others. Shards have disjoint keys, as they
+/// do with slots.
 fn random_key(rng: &mut Rng, shard: u8) -> Vec<u8> {
     let mut key = vec![shard];
     (0..rng.below(4)).for_each(|_| key.push(rng.below(5) as u8 * 63));
@@ -45,7 +47,8 @@ fn random_load(rng: &mut Rng, shard: u8) -> Load {
     Load { queries: queries.collect() }
 }
 
-/// Two shards at once, through several openings, with buffers so small that rows move to tables and blobs meanwhile.
+/// Runs two shards concurrently across several reopens. The buffers are small, so rows are flushed to SST and blob
+/// files during the test.
 #[test]
 fn random_writes_and_reads_match_in_memory_model() {
     let scratch = ScratchDir::new();
@@ -73,7 +76,10 @@ fn random_writes_and_reads_match_in_memory_model() {
         queued += sample.loads_queued;
         storage.close().unwrap();
     }
-    assert!(inline > 100 && queued > 100, "both ways of reading were taken: {inline} and {queued}");
+    assert!(
+        inline > 100 && queued > 100,
+        "expected both inline and queued loads, got {inline} inline and {queued} queued"
+    );
 }
 
 fn run_shard(shard: u8, round: u64, store: ShardStore, model: &mut MemoryStore, completions: &CompletionLog) {
@@ -94,7 +100,7 @@ fn run_shard(shard: u8, round: u64, store: ShardStore, model: &mut MemoryStore, 
         let op = OpId(world.ops);
         let done = world.shards[0].load(op, load.clone());
         let Completion::Loaded(found) = done.unwrap_or_else(|| completions.get(ShardId(shard), op)) else {
-            panic!("a load was answered as a persist");
+            panic!("a load completed as a persist");
         };
         assert_eq!(found, execute_load(model, &load), "{load:?}");
     }

@@ -1,4 +1,5 @@
-//! The logs of a slot's channels: every message, no gaps, their indexes, and the heads that tell where they end.
+//! Checks the channel logs of a slot: each message is valid and indexed, there are no gaps, and each log ends where its
+//! channel head says.
 
 use super::{SlotChannels, Verifier, rows};
 use bytes::{Bytes, BytesMut};
@@ -8,7 +9,7 @@ use wukong_api::store::keys;
 use wukong_api::store::record::Record;
 use wukong_api::store::rows::{MessageLocation, RowFormat};
 
-/// The log that is being read.
+/// The range of seqs that has been read so far from the current channel log.
 #[derive(Clone, Copy)]
 struct LogCursor {
     channel_no: u64,
@@ -49,10 +50,7 @@ impl Verifier<'_> {
         let problems: Vec<String> = empty
             .map(|head| {
                 let (channel_no, end) = (head.row.channel_no.0, head.row.end.index);
-                format!(
-                    "log: {}: it should have {end} messages, and none is there",
-                    channels.describe_log(slot, channel_no)
-                )
+                format!("log: {}: expected {end} messages, but found none", channels.describe_log(slot, channel_no))
             })
             .collect();
         problems.into_iter().for_each(|text| self.report_problem(text));
@@ -71,7 +69,7 @@ impl Verifier<'_> {
         let name = || channels.describe_log(slot, channel_no);
         let location = self.get(Family::Index, &keys::message_id(slot, record.message_id));
         let location = location.map(|row| MessageLocation::decode(&row));
-        // A damaged row is told where the index is read.
+        // A corrupt index row is reported by the scan of the `index` column family.
         let found = matches!(&location, Some(Ok(p)) if p.channel_no.0 == channel_no && p.seq == seq)
             || matches!(location, Some(Err(_)));
         self.expect(found, || {
@@ -80,12 +78,13 @@ impl Verifier<'_> {
         if let Some(head) = channels.heads.get(&channel_no).filter(|_| !record.audience().is_empty()) {
             let has_audience_rows = keys::audience_keys(slot, ChannelNo(channel_no), &record)
                 .all(|key| self.get(Family::Index, &key).is_some());
-            self.expect(has_audience_rows, || format!("index: {}: message {seq} lacks a row of its audience", name()));
+            self.expect(has_audience_rows, || format!("index: {}: message {seq} is missing an audience row", name()));
             self.expect(seq <= head.row.audience_to, || {
-                format!("raft: {}: the head does not know that message {seq} has an audience", name())
+                format!("raft: {}: the head does not record that message {seq} has an audience", name())
             });
         }
-        // Imported messages may share a number, and so a row, which may have gone with another of them.
+        // Imported messages may share a `client_msg_no` and thus a dedup row, which may have been deleted with another
+        // message.
         let needs_dedup_row = !record.client_msg_no.is_empty() && !record.is_imported();
         if needs_dedup_row && !channels.obsolete.contains(&channel_no) && channels.next_live_seq(channel_no, seq) == seq
         {
@@ -93,11 +92,12 @@ impl Verifier<'_> {
             keys::dedup_into(&mut key, slot, ChannelNo(channel_no), &record.from_uid, &record.client_msg_no);
             let exists = self.get(Family::Index, &key).is_some();
             self.expect(exists, || {
-                format!("index: {}: message {seq} has no dedup row: sent again, it would be stored again", name())
+                format!("index: {}: message {seq} has no dedup row, so a retry would store a duplicate", name())
             });
         }
     }
 
+    /// Checks the first and last seq of a completely scanned log against its channel head.
     fn check_log_end(&mut self, slot: SlotId, log: LogCursor, channels: &mut SlotChannels) {
         self.count("logs");
         let LogCursor { channel_no, first, last } = log;
@@ -116,24 +116,27 @@ impl Verifier<'_> {
         });
         self.expect(next_expected > end, || format!("log: {name}: messages {next_expected} to {end} are missing"));
         self.expect(dirty || last <= end, || {
-            format!("raft: {name}: the head says that it is settled and ends at {end}, but its last message is {last}")
+            format!("raft: {name}: the head is quiesced and ends at {end}, but the last message is {last}")
         });
     }
 }
 
 impl SlotChannels {
-    /// The first message of a log from `seq` on that is not deleted.
+    /// Returns the first seq at or after `seq` that is not deleted in the channel.
     pub(super) fn next_live_seq(&self, channel_no: u64, seq: u64) -> u64 {
         self.heads.get(&channel_no).map_or(seq, |head| head.deleted.first_outside(seq))
     }
 
-    /// The log in words.
+    /// Describes a channel log for problem messages.
     fn describe_log(&self, slot: SlotId, channel_no: u64) -> String {
         match self.heads.get(&channel_no) {
             Some(head) => {
-                format!("channel {} (type {}), slot {slot}, number {channel_no}", head.channel.id, head.channel.kind)
+                format!(
+                    "channel {} (type {}), slot {slot}, channel number {channel_no}",
+                    head.channel.id, head.channel.kind
+                )
             }
-            None => format!("the log with number {channel_no}, slot {slot}"),
+            None => format!("channel number {channel_no}, slot {slot}"),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! `wukongim check-data`: every row of a data directory that no server uses, read once, and the rules that hold between rows
-//! (docs/internals/storage.md). Nothing is written.
+//! Implements `wukongim check-data`: reads every row of an offline data directory, and checks the rows and the
+//! invariants between them (docs/internals/storage.md). The directory is not modified.
 //!
-//! It goes slot by slot. What it keeps in memory are the heads of one slot's channels; rows are streamed.
+//! Slots are checked one at a time. Rows are streamed, and only the channel heads of the current slot are kept in
+//! memory.
 
 mod log;
 mod rows;
@@ -21,48 +22,55 @@ use wukong_api::store::Family;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::ChannelHead;
 
-/// Problems that are told one by one; the others are counted.
+/// Maximum number of problems that are listed individually. Further problems are only counted.
 pub const LISTED_PROBLEMS_MAX: usize = 200;
-/// Rows between two reports of progress.
+/// Number of rows between progress reports.
 const PROGRESS_INTERVAL_ROWS: u64 = 1 << 16;
 
-/// What a check found.
+/// The result of [`check_data`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckReport {
-    /// Rows by what they are.
+    /// The number of rows of each kind, such as `messages`.
     pub rows: BTreeMap<&'static str, u64>,
+    /// The number of slots that have rows, including the pseudo-slot for node metadata.
     pub slots: u64,
-    /// The first [`LISTED_PROBLEMS_MAX`], each in words.
+    /// Descriptions of the first 200 problems.
     pub problems: Vec<String>,
+    /// The total number of problems, including those that are not listed. 0 means that the data is valid.
     pub problem_count: u64,
-    /// What is unusual and no damage.
+    /// Unusual findings that do not count as problems, such as a torn WAL tail.
     pub notes: Vec<String>,
-    /// Files of the database that are damaged themselves.
+    /// The paths of the SST and blob files that could not be read.
     pub corrupt_files: BTreeSet<String>,
 }
 
-/// How far it has come.
+/// A progress report from [`check_data`].
 #[derive(Clone, Copy, Debug)]
 pub struct CheckProgress {
+    /// The slot that is being checked.
     pub slot: u16,
+    /// The number of rows read so far in all slots.
     pub rows: u64,
 }
 
-/// Checks a data directory.
+/// Checks the data directory at `path`, and returns its identity and the findings. Calls `progress` every 65,536 rows.
 ///
 /// # Errors
-/// It cannot be checked at all: a server uses it, it is none, its log or manifest is damaged.
+/// Fails if the check cannot run: a server is using the directory, `path` is not a data directory, the WAL or
+/// `MANIFEST` is corrupt, or synced writes are missing. Corrupt rows are listed in the report instead.
 pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Result<(Identity, CheckReport), OpenError> {
     let dir = ReadOnlyDataDir::open(path)?;
     let db = dir.db_path();
     let precheck = precheck::check_before_open(&db, &dir.synced_seq_path())?;
     let mut report = CheckReport { notes: dir.repairs().to_vec(), ..CheckReport::default() };
     if precheck.synced_seq.is_none() {
-        report.notes.push("there is no floor file: a lost end of the log would not be noticed".to_owned());
+        report.notes.push(
+            "the synced sequence number file (`floor`) is missing, so a truncated WAL cannot be detected".to_owned(),
+        );
     }
     if let Some(torn) = &precheck.wal.torn {
         report.notes.push(format!(
-            "the last record of the log is torn ({} bytes): it was never acknowledged, and the next start cuts it off",
+            "the WAL has a torn tail ({} bytes). It was never acknowledged, and the next start will truncate it",
             torn.bytes
         ));
     }
@@ -81,20 +89,23 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
     Ok((dir.identity(), verifier.report))
 }
 
-/// What is known of a slot's channels while its logs are read.
+/// The channels of the slot that is being checked.
 #[derive(Default)]
 struct SlotChannels {
+    /// The channel heads, keyed by channel number.
     heads: HashMap<u64, HeadEntry>,
+    /// The channel numbers of obsolete logs, whose rows are waiting to be deleted.
     obsolete: HashSet<u64>,
 }
 
+/// A channel head and the related state that is needed to check the channel's log.
 struct HeadEntry {
     channel: ChannelKey,
     row: ChannelHead,
     dirty: bool,
-    /// Its rows may be missing.
+    /// The deleted seqs. Their rows may already have been pruned.
     deleted: SeqSet,
-    /// Its log was met.
+    /// Whether the scan has found a message of this channel.
     has_log: bool,
 }
 
@@ -102,7 +113,7 @@ struct Verifier<'a> {
     rocks: &'a Rocks,
     report: CheckReport,
     rows_read: u64,
-    /// Errors of blocks.
+    /// The read errors reported so far, so that each corrupt block is reported once.
     reported_errors: HashSet<String>,
     progress: &'a mut dyn FnMut(CheckProgress),
 }
@@ -115,7 +126,7 @@ impl Verifier<'_> {
         }
     }
 
-    /// The first slot from this one on that has rows in any family.
+    /// Returns the first slot at or after `from` that has rows in any column family.
     fn first_slot(&mut self, from: SlotId) -> Option<SlotId> {
         let first = |family| {
             let mut rows = self.rocks.db().raw_iterator_cf_opt(self.rocks.cf_handle(family), ReadOptions::default());
@@ -126,35 +137,30 @@ impl Verifier<'_> {
         Family::ALL.into_iter().filter_map(first).min()
     }
 
-    fn check_slot(&mut self, check_slot: SlotId) {
+    fn check_slot(&mut self, slot: SlotId) {
         self.report.slots += 1;
         let mut channels = SlotChannels::default();
         let mut slot_log = rows::SlotLog::default();
-        self.scan(check_slot, Family::Raft, |verifier, key, value| {
-            verifier.check_raft_row(check_slot, key, value, &mut channels, &mut slot_log)
+        self.scan(slot, Family::Raft, |verifier, key, value| {
+            verifier.check_raft_row(slot, key, value, &mut channels, &mut slot_log)
         });
-        self.load_dirty_flags(check_slot, &mut channels);
-        self.scan(check_slot, Family::Meta, |verifier, key, value| {
-            verifier.check_meta_row(check_slot, key, value, &mut slot_log)
+        self.load_dirty_flags(slot, &mut channels);
+        self.scan(slot, Family::Meta, |verifier, key, value| verifier.check_meta_row(slot, key, value, &mut slot_log));
+        self.check_slot_log(slot, &slot_log);
+        self.load_deletions(slot, &mut channels, &slot_log);
+        self.check_channel_logs(slot, &mut channels);
+        self.scan(slot, Family::EpochMarkers, |verifier, key, value| {
+            verifier.check_epoch_marker_row(slot, key, value, &channels)
         });
-        self.check_slot_log(check_slot, &slot_log);
-        self.load_deletions(check_slot, &mut channels, &slot_log);
-        self.check_channel_logs(check_slot, &mut channels);
-        self.scan(check_slot, Family::EpochMarkers, |verifier, key, value| {
-            verifier.check_epoch_marker_row(check_slot, key, value, &channels)
-        });
-        self.scan(check_slot, Family::Index, |verifier, key, value| {
-            verifier.check_index_row(check_slot, key, value, &channels)
-        });
-        self.scan(check_slot, Family::Outbox, |verifier, key, value| {
-            verifier.check_row(check_slot, Family::Outbox, key, value)
-        });
+        self.scan(slot, Family::Index, |verifier, key, value| verifier.check_index_row(slot, key, value, &channels));
+        self.scan(slot, Family::Outbox, |verifier, key, value| verifier.check_row(slot, Family::Outbox, key, value));
     }
 
-    /// Streams a slot's rows of a family.
+    /// Calls `visit` for each row of `slot` in one column family. A read error ends the scan and is reported as a
+    /// problem.
     fn scan(&mut self, slot: SlotId, family: Family, mut visit: impl FnMut(&mut Self, &[u8], &Bytes)) {
         let mut options = ReadOptions::default();
-        // What is read once should not push out what is read often.
+        // Rows that are scanned once should not evict the blocks that point lookups need.
         options.fill_cache(false);
         options.set_readahead_size(2 << 20);
         options.set_iterate_lower_bound(slot.0.to_be_bytes());
@@ -175,24 +181,24 @@ impl Verifier<'_> {
         if let Err(e) = rows.status() {
             let to = slot.0.checked_add(1).map_or([0xff; 3].to_vec(), |next| next.to_be_bytes().to_vec());
             let e = self.describe_error(&e, &slot.0.to_be_bytes(), &to);
-            // A block is met by every slot that has rows in it, or next to it.
+            // The same corrupt block fails the scan of every slot that has rows in or next to it.
             if self.reported_errors.insert(e.clone()) {
                 self.report_problem(format!(
-                    "{family}, from slot {slot} on: rows cannot be read: {e}",
+                    "{family}: rows starting at slot {slot} cannot be read: {e}",
                     family = family.name()
                 ));
             }
         }
     }
 
-    /// The error in words; its file is remembered.
+    /// Returns the message of a read error with its location, and adds the file to `corrupt_files`.
     fn describe_error(&mut self, error: &rocksdb::Error, from: &[u8], to: &[u8]) -> String {
         let text = corruption::add_error_location(error.as_ref(), self.rocks.db().path(), from, to);
         self.report.corrupt_files.extend(corruption::error_file(&text).map(str::to_owned));
         text
     }
 
-    /// The row, if it is there and can be read.
+    /// Returns the value of `key`, or `None` if it is missing or unreadable. A read error is reported as a problem.
     fn get(&mut self, family: Family, key: &[u8]) -> Option<Bytes> {
         match self.rocks.db().get_cf(self.rocks.cf_handle(family), key) {
             Ok(value) => value.map(Bytes::from),
@@ -208,6 +214,7 @@ impl Verifier<'_> {
         *self.report.rows.entry(kind).or_default() += 1;
     }
 
+    /// Reports the problem `text` unless `condition` is true.
     fn expect(&mut self, condition: bool, text: impl FnOnce() -> String) {
         if !condition {
             self.report_problem(text());

@@ -1,4 +1,5 @@
-//! Rows of one kind, each judged by itself and by what it names: `raft`, `meta`, `marks`, `index`.
+//! Checks the rows in the `raft`, `meta`, `marks` (epoch markers) and `index` column families: each row's encoding, and
+//! its references to other rows.
 
 use super::{HeadEntry, SlotChannels, Verifier};
 use bytes::Bytes;
@@ -13,13 +14,17 @@ use wukong_api::store::rows::{
 use wukong_api::tables::Command;
 use wukong_api::tables::registry::Table;
 
-/// A slot's own log, as it was met.
+/// The state of a slot's Raft log, collected during the scan.
 #[derive(Default)]
 pub(super) struct SlotLog {
+    /// The index of the entry before the first one that should be in the log.
     base: u64,
+    /// The index of the first entry found, or `None` if the log is empty.
     first: Option<u64>,
+    /// The index of the last entry found, or 0 if the log is empty.
     last: u64,
     applied: u64,
+    /// Whether a Raft snapshot is being installed, so that the slot's rows may be inconsistent.
     has_staged_snapshot: bool,
 }
 
@@ -27,13 +32,13 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// The number at the end of a key.
+/// Reads a big-endian `u64` at `offset` in `key`.
 fn read_u64(key: &[u8], offset: usize) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(offset..offset + 8)?.try_into().ok()?))
 }
 
 impl Verifier<'_> {
-    /// Decodes a row; one that cannot be is a problem.
+    /// Decodes a row. If that fails, reports a problem and returns `None`.
     fn decode<R: RowFormat>(&mut self, description: &str, family: Family, key: &[u8], value: &Bytes) -> Option<R> {
         let row = R::decode(value);
         self.expect(row.is_ok(), || {
@@ -42,7 +47,7 @@ impl Verifier<'_> {
         row.ok()
     }
 
-    /// A row of which its own form is all there is to judge.
+    /// Checks only the checksum and encoding of a row.
     pub(super) fn check_row(&mut self, slot: SlotId, family: Family, key: &[u8], value: &Bytes) {
         let Some(table) = Table::for_key(family, key) else {
             self.count("others");
@@ -52,7 +57,7 @@ impl Verifier<'_> {
         self.count(table.name);
         self.expect((table.reencode)(key, value).is_some(), || {
             let (family, rows) = (family.name(), table.name);
-            format!("{family}: a row of the {rows} of slot {slot}, key {}: its checksum or format is wrong", hex(key))
+            format!("{family}: row in table `{rows}` of slot {slot}, key {}: its checksum or format is wrong", hex(key))
         });
     }
 
@@ -69,7 +74,9 @@ impl Verifier<'_> {
             (Some(table::ENTRY), false) => self.check_entry(slot, key, value, slot_log),
             (Some(table::COMMIT_HINT), false) => {
                 self.count("commit hints");
-                if let Some(hint) = self.decode::<CommitHint>(&format!("hint of slot {slot}"), FAMILY, key, value) {
+                if let Some(hint) =
+                    self.decode::<CommitHint>(&format!("commit hint of slot {slot}"), FAMILY, key, value)
+                {
                     slot_log.base = hint.base.index;
                 }
             }
@@ -80,7 +87,7 @@ impl Verifier<'_> {
                     Some(channel_no) => {
                         channels.obsolete.insert(channel_no.0);
                     }
-                    None => self.report_problem(format!("raft: the key {} of a doomed log is too short", hex(key))),
+                    None => self.report_problem(format!("raft: the key {} of an obsolete log is too short", hex(key))),
                 }
             }
             (table_id, _) => {
@@ -93,14 +100,17 @@ impl Verifier<'_> {
     fn check_head(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &mut SlotChannels) {
         self.count("channels");
         let Some(channel) = keys::parse_channel(&Bytes::copy_from_slice(key)) else {
-            return self.report_problem(format!("raft: the key {} names no channel", hex(key)));
+            return self.report_problem(format!("raft: the key {} is not a valid channel key", hex(key)));
         };
         let (id, kind) = (&channel.id, channel.kind);
         let description = format!("head of channel {id} (type {kind}), slot {slot}");
         let Some(row) = self.decode::<ChannelHead>(&description, Family::Raft, key, value) else { return };
         let (end, hw, distributed) = (row.end.index, row.hw, row.distributed);
         self.expect(hw <= end && distributed <= hw, || {
-            format!("raft: {description}: it ends at {end}, {hw} are committed and {distributed} distributed, which cannot be")
+            format!(
+                "raft: {description}: expected distributed ({distributed}) <= high watermark ({hw}) <= log end \
+                 ({end})"
+            )
         });
         let channel_no = row.channel_no.0;
         let duplicate = channels
@@ -108,20 +118,22 @@ impl Verifier<'_> {
             .insert(channel_no, HeadEntry { channel, row, dirty: false, deleted: SeqSet::default(), has_log: false });
         if let Some(other) = duplicate {
             self.report_problem(format!(
-                "raft: {description}: its number {channel_no} is that of channel {} too",
+                "raft: {description}: channel number {channel_no} is also used by channel {}",
                 other.channel.id
             ));
         }
     }
 
-    /// Marks the channels that may hold more than their heads say.
+    /// Loads the dirty flag of each channel. The log of a dirty channel may extend beyond the end recorded in its head.
     pub(super) fn load_dirty_flags(&mut self, slot: SlotId, channels: &mut SlotChannels) {
         for head in channels.heads.values_mut() {
             head.dirty = self.get(Family::Raft, &keys::dirty(slot, &head.channel)).is_some();
         }
     }
 
-    /// Notes which messages may have been pruned. While a snapshot takes the place of the slot's rows, any may that was handed on.
+    /// Loads the seqs of each channel that may have been pruned.
+    ///
+    /// While a Raft snapshot is replacing the slot's rows, any distributed message may have been pruned.
     pub(super) fn load_deletions(&mut self, slot: SlotId, channels: &mut SlotChannels, slot_log: &SlotLog) {
         for head in channels.heads.values_mut() {
             let row = self.get(Family::Meta, &keys::deletions(slot, head.row.generation));
@@ -150,7 +162,7 @@ impl Verifier<'_> {
         slot_log.last = index;
     }
 
-    /// The slot's log by what else is known of it.
+    /// Checks the bounds of the slot's Raft log against its base and its applied index.
     pub(super) fn check_slot_log(&mut self, slot: SlotId, slot_log: &SlotLog) {
         if slot == NODE_SLOT || slot_log.has_staged_snapshot {
             return;
@@ -158,12 +170,12 @@ impl Verifier<'_> {
         let SlotLog { base, first, last, applied, .. } = *slot_log;
         if let Some(first) = first {
             self.expect(first == base + 1, || {
-                format!("raft: the log of slot {slot} begins after entry {base}, but its first entry is {first}")
+                format!("raft: the log of slot {slot} should start after entry {base}, but its first entry is {first}")
             });
         }
         let end = last.max(base);
         self.expect((base..=end).contains(&applied), || {
-            format!("meta: slot {slot} has applied entry {applied}, but its log goes from {base} to {end}")
+            format!("meta: the applied index {applied} of slot {slot} is outside its log range {base} to {end}")
         });
     }
 
@@ -184,7 +196,7 @@ impl Verifier<'_> {
         let Some(ChannelNo(channel_no)) = keys::parse_log_channel_no(key) else {
             return self.report_problem(format!("marks: the key {} is too short", hex(key)));
         };
-        let description = format!("mark of the log with number {channel_no}, slot {slot}");
+        let description = format!("epoch marker of channel number {channel_no}, slot {slot}");
         let marker = self.decode::<EpochMarkerRow>(&description, Family::EpochMarkers, key, value);
         if channels.obsolete.contains(&channel_no) {
             return;
@@ -194,7 +206,7 @@ impl Verifier<'_> {
             Some(head) => {
                 let (end, dirty) = (head.row.end.index, head.dirty);
                 self.expect(dirty || marker.is_none_or(|m| m.at <= end), || {
-                    format!("marks: {description}: an epoch begins behind the end of the log, which is {end}")
+                    format!("marks: {description}: the epoch starts after the end of the log ({end})")
                 });
             }
         }
@@ -206,7 +218,7 @@ impl Verifier<'_> {
         match key.get(2).copied() {
             Some(table::DEDUP) => {
                 self.count("dedup rows");
-                let description = format!("dedup row of the log with number {key_id}, slot {slot}");
+                let description = format!("dedup row of channel number {key_id}, slot {slot}");
                 let Some(row) = self.decode::<DedupRow>(&description, FAMILY, key, value) else { return };
                 if !channels.obsolete.contains(&key_id) {
                     let id = row.message_id;
@@ -216,7 +228,7 @@ impl Verifier<'_> {
             Some(table::MESSAGE_ID) => {
                 self.count("message ids");
                 let id = key_id as i64;
-                let description = format!("place of message id {id}, slot {slot}");
+                let description = format!("location of message id {id}, slot {slot}");
                 let Some(row) = self.decode::<MessageLocation>(&description, FAMILY, key, value) else { return };
                 self.check_index_target(slot, row.channel_no.0, row.seq, &description, |record| {
                     record.message_id == id
@@ -226,7 +238,7 @@ impl Verifier<'_> {
                 self.count("senders");
                 let sender = key.get(11..).unwrap_or_default();
                 let uid = String::from_utf8_lossy(sender);
-                let description = format!("last message of sender {uid} in the log with number {key_id}, slot {slot}");
+                let description = format!("last message of sender {uid} in channel number {key_id}, slot {slot}");
                 let Some(row) = self.decode::<Counter>(&description, FAMILY, key, value) else { return };
                 if !channels.obsolete.contains(&key_id) && channels.next_live_seq(key_id, row.value) == row.value {
                     self.check_index_target(slot, key_id, row.value, &description, |record| {
@@ -246,7 +258,7 @@ impl Verifier<'_> {
         }
     }
 
-    /// An index row names a message that must be there, and be the one that is meant.
+    /// Checks that the message that an index row points to exists and satisfies `is_expected`.
     fn check_index_target(
         &mut self,
         slot: SlotId,
@@ -258,12 +270,14 @@ impl Verifier<'_> {
         let found = self.get(Family::Log, &keys::log(slot, ChannelNo(channel_no), seq));
         match found.map(|row| Record::decode(seq, &row)) {
             None => self.report_problem(format!(
-                "index: {description}: message {seq} of the log with number {channel_no} is not there"
+                "index: {description}: message {seq} of channel number {channel_no} does not exist"
             )),
-            // Told where the log is read.
+            // A corrupt message is reported by the scan of the `log` column family.
             Some(Err(_)) => {}
             Some(Ok(record)) => self.expect(is_expected(&record), || {
-                format!("index: {description}: message {seq} of the log with number {channel_no} is another one")
+                format!(
+                    "index: {description}: message {seq} of channel number {channel_no} does not match the index row"
+                )
             }),
         }
     }

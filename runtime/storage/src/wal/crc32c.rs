@@ -1,4 +1,4 @@
-//! CRC-32C (Castagnoli), as RocksDB uses it, eight bytes at a step.
+//! CRC-32C (Castagnoli), the checksum of RocksDB's WAL and blob records. Uses the slicing-by-8 algorithm.
 
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 

@@ -1,5 +1,9 @@
-//! RocksDB's log format: blocks of 32 KiB with records of `crc u32 | length u16 | type u8 | content`, little endian. A batch
-//! is one record, or is split into a first, middle ones and a last one; it begins with `sequence u64 | count u32`.
+//! A scanner for RocksDB's WAL file format.
+//!
+//! A file consists of 32 KiB blocks, which contain little-endian records of the form
+//! `crc u32 | length u16 | type u8 | content`. A write batch is stored as one `FULL` record, or is fragmented into a
+//! `FIRST` record, any number of `MIDDLE` records and a `LAST` record. Each batch starts with
+//! `sequence u64 | count u32`.
 
 use super::crc32c::crc32c;
 
@@ -11,57 +15,60 @@ const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
-/// Record types with this bit may be skipped by readers that do not know them.
+/// A flag in the record type. Readers may skip unknown record types that have it set.
 const IGNORABLE: u8 = 0x80;
 
-/// How the scan of one file ended.
+/// The result of scanning one WAL file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub enum ScanOutcome {
-    /// Every byte belongs to a good record.
+    /// All records are valid.
     #[default]
     Clean,
-    /// Something is wrong.
+    /// The file contains an invalid record or a gap in the sequence numbers.
     Corrupt(BadRecord),
-    /// Record types that our options do not produce: RocksDB has to judge.
+    /// The file contains a record type that this server's RocksDB options never produce. Validation is left to RocksDB.
     UnknownRecordType,
 }
 
-/// The first thing wrong in a file.
+/// The first invalid record in a WAL file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BadRecord {
-    /// Where the batch begins that is not whole.
+    /// The byte offset of the batch that the record belongs to.
     pub offset: u64,
+    /// A noun phrase that describes the problem, for error messages.
     pub reason: &'static str,
-    /// Where another batch begins behind it that is good.
+    /// The byte offset of the next valid record that starts a batch, if there is one.
     pub next_valid_offset: Option<u64>,
 }
 
-/// Scan of one file, fed block by block.
+/// Validates one WAL file, block by block.
 #[derive(Debug, Default)]
 pub struct WalScanner {
+    /// The number of bytes fed so far.
     pub bytes: u64,
+    /// The last sequence number before any invalid record, or `None` if there is none.
     pub last_seq: Option<u64>,
     pub outcome: ScanOutcome,
-    /// Sequence number that the next batch must have.
+    /// The sequence number at which the next batch must start. `None` before the first batch.
     expected_seq: Option<u64>,
     partial: Option<PartialBatch>,
 }
 
-/// A batch of which the last part has not come yet.
+/// A fragmented batch whose `LAST` record has not been read yet.
 #[derive(Debug)]
 struct PartialBatch {
     offset: u64,
     header: Vec<u8>,
 }
 
-/// One physical record.
+/// The result of parsing one physical record: a complete batch or a fragment of one.
 enum PhysicalRecord<'a> {
     Valid { kind: u8, content: &'a [u8] },
     Invalid { reason: &'static str },
 }
 
 impl WalScanner {
-    /// Nothing further can change the outcome.
+    /// Returns whether further blocks can no longer change the outcome.
     pub const fn is_done(&self) -> bool {
         matches!(
             self.outcome,
@@ -69,18 +76,19 @@ impl WalScanner {
         )
     }
 
-    /// Takes the next block; only the last one of a file may be short.
-    pub fn feed_block(&mut self, feed_block: &[u8]) {
+    /// Scans the next block. Only the last block of a file may be shorter than `BLOCK_BYTES`.
+    pub fn feed_block(&mut self, block: &[u8]) {
         let start = self.bytes;
-        self.bytes += feed_block.len() as u64;
+        self.bytes += block.len() as u64;
         let mut position = 0;
-        while position < feed_block.len() && !self.is_done() {
-            let rest = &feed_block[position..];
+        while position < block.len() && !self.is_done() {
+            let rest = &block[position..];
             let record_offset = start + position as u64;
             if rest.len() < HEADER_BYTES {
-                // Too little room for a header: filled with zeros, unless the file ends here.
-                if feed_block.len() < BLOCK_BYTES {
-                    self.mark_corrupt(record_offset, "an unfinished record");
+                // The rest of a full block is padding if a header does not fit. In a short block, it is a truncated
+                // header.
+                if block.len() < BLOCK_BYTES {
+                    self.mark_corrupt(record_offset, "an incomplete record");
                 }
                 return;
             }
@@ -89,14 +97,15 @@ impl WalScanner {
                 PhysicalRecord::Valid { kind, content } => self.on_record(record_offset, kind, content),
                 PhysicalRecord::Invalid { reason } => self.mark_corrupt(record_offset, reason),
             }
-            // Behind a bad record its length may be wrong; then nothing valid is found before the next block.
+            // The length of an invalid record may be wrong. The scan then resynchronizes at the next block.
             position += HEADER_BYTES + length;
         }
     }
 
+    /// Ends the scan. A batch without its `LAST` record counts as invalid.
     pub fn finish(&mut self) {
         if let Some(partial) = self.partial.take() {
-            self.mark_corrupt(partial.offset, "an unfinished record");
+            self.mark_corrupt(partial.offset, "an incomplete record");
         }
     }
 
@@ -104,7 +113,7 @@ impl WalScanner {
         match kind {
             _ if kind & IGNORABLE != 0 => {}
             FULL | FIRST if self.partial.is_some() => {
-                self.mark_corrupt(record_offset, "a record that is not finished before the next one")
+                self.mark_corrupt(record_offset, "a fragmented record without its last fragment")
             }
             FULL => self.on_batch(record_offset, content),
             FIRST => {
@@ -115,7 +124,7 @@ impl WalScanner {
             }
             MIDDLE | LAST => {
                 let Some(mut partial) = self.partial.take() else {
-                    return self.mark_corrupt(record_offset, "the end of a record without its beginning");
+                    return self.mark_corrupt(record_offset, "a record fragment without a first fragment");
                 };
                 let missing = BATCH_HEADER_BYTES.saturating_sub(partial.header.len());
                 partial.header.extend_from_slice(&content[..content.len().min(missing)]);
@@ -131,7 +140,7 @@ impl WalScanner {
         }
     }
 
-    /// A whole batch, good in itself.
+    /// Checks that a complete batch continues the sequence numbers of the previous batch.
     fn on_batch(&mut self, offset: u64, content: &[u8]) {
         let Some(header) = content.first_chunk::<BATCH_HEADER_BYTES>() else {
             return self.mark_corrupt(offset, "a record without a sequence number");
@@ -144,7 +153,7 @@ impl WalScanner {
         if self.expected_seq.is_some_and(|expected_seq| expected_seq != seq) {
             self.outcome = ScanOutcome::Corrupt(BadRecord {
                 offset,
-                reason: "a gap: records are missing",
+                reason: "a gap in the sequence numbers",
                 next_valid_offset: Some(offset),
             });
             return;
@@ -155,7 +164,8 @@ impl WalScanner {
         self.expected_seq = Some(seq + u64::from(count));
     }
 
-    /// Something is wrong at `place`; the batch that it belongs to begins where the open one does.
+    /// Records an invalid record, unless an earlier one was found. If a fragmented batch is in progress, the start of
+    /// that batch is used as the offset.
     fn mark_corrupt(&mut self, record_offset: u64, reason: &'static str) {
         let offset = self.partial.take().map_or(record_offset, |partial| partial.offset);
         if self.outcome == ScanOutcome::Clean {
@@ -164,7 +174,7 @@ impl WalScanner {
     }
 }
 
-/// The checksum that RocksDB stored in this form.
+/// Reverses the masking that RocksDB applies to stored CRCs (`crc32c::Unmask`).
 pub const fn unmask_crc(stored: u32) -> u32 {
     stored.wrapping_sub(0xa282_ead8).rotate_left(15)
 }
@@ -175,7 +185,7 @@ fn parse_record(rest: &[u8], length: usize) -> PhysicalRecord<'_> {
         return PhysicalRecord::Invalid { reason: "zeros instead of a record" };
     }
     let Some(crc_input) = rest.get(6..HEADER_BYTES + length) else {
-        return PhysicalRecord::Invalid { reason: "a record that is longer than its place" };
+        return PhysicalRecord::Invalid { reason: "a record that extends past the end of its block" };
     };
     let masked = u32::from_le_bytes([rest[0], rest[1], rest[2], rest[3]]);
     if unmask_crc(masked) != crc32c(crc_input) {

@@ -1,4 +1,7 @@
-//! Channels under load: who writes where by which schedule, and whether everything comes out as it must.
+//! The load generator for message workloads. It sends messages to the channels of a `Plan` on a schedule, records
+//! latencies, and passes every SENDACK and RECV to the channel's `ChannelCheck`.
+//!
+//! A message's due time is its scheduled send time. All `u64` times are nanoseconds since the start of the run.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -15,28 +18,33 @@ use super::server::Process;
 use super::target::Target;
 use super::verify::ExpectedChannel;
 
-/// Messages that leave before the sockets are looked at again.
+/// The maximum number of messages sent between two polls of the sockets.
 const SEND_BURST_MAX: u32 = 128;
-/// Messages without SENDACK while a store is filled as fast as the server takes them.
+/// The maximum number of unacknowledged messages while filling a store at full speed.
 const FILL_UNACKED_MAX: u64 = 2_000;
-/// How long after the end of a phase messages still leave that were due in it; ns. Without them a pause of this program at the end
-/// would be missing from the figures.
+/// How long after the end of a phase its overdue messages are still sent, in nanoseconds. Without this, a pause of the
+/// generator at the end of a phase would not show in the results.
 const LATE_SEND_GRACE_NS: u64 = 2_000_000_000;
 
-/// What a connection is there for.
+/// The role of a connection in the workload.
 #[derive(Clone, Debug)]
 enum ConnRole {
-    /// Writes to these rooms by turns, as number `at` of the writers of each, and has sent so many messages.
+    /// Sends messages to its channels in round-robin order.
     Sender {
+        /// The channels that this connection sends to, in ascending order.
         channel_indexes: Vec<u32>,
+        /// The index of this connection among the senders of each of its channels.
         sender_index: usize,
+        /// The number of messages sent, which is also the last `client_seq` used.
         sent: u32,
     },
+    /// Receives the messages of one channel.
     Receiver {
         channel_index: u32,
+        /// The index of this connection among the channel's receivers.
         receiver_index: usize,
     },
-    /// Was told to read no more.
+    /// A receiver that has deliberately stopped reading from its socket.
     Stalled,
 }
 
@@ -45,37 +53,48 @@ struct ChannelState {
     check: ChannelCheck,
 }
 
-/// The channels and everybody in them.
+/// The connections and channels of a run, with the state needed to send, time and check their messages.
 pub struct ChannelLoad {
     net: ConnPool,
     messages: MessageFactory,
     channels: Vec<ChannelState>,
+    /// The uid of each connection.
     uids: Vec<Text>,
+    /// The role of each connection.
     roles: Vec<ConnRole>,
     violations: Violations,
-    /// A search of the highest rate goes on after violations.
+    /// If `true`, the search for the highest rate continues after a violation.
     pub tolerate_violations: bool,
     start: Instant,
+    /// A round-robin counter that selects the channel for the next message.
     next_channel: usize,
     payload: Vec<u8>,
     expected_payload: Vec<u8>,
     events: Vec<NetEvent>,
-    /// Since the start of the run, whatever the window.
+    /// Messages sent since the start of the run, inside or outside the measurement window.
     sent: u64,
+    /// Messages accepted since the start of the run.
     acked: u64,
+    /// Deliveries since the start of the run, excluding retries.
     delivered: u64,
+    /// Messages that are waiting for a SENDACK.
     unacked: u64,
+    /// Expected deliveries that have not arrived yet.
     undelivered: u64,
+    /// The start (inclusive) and end (exclusive) of the current measurement window.
     window: (u64, u64),
     phase: PhaseStats,
+    /// The error for the first lost connection, if any. A lost connection aborts the run.
     lost_reason: Option<String>,
 }
 
 impl ChannelLoad {
-    /// Logs everyone in and sends one message to each channel, so that all are active. Groups exist already.
+    /// Logs in all users of `plan` and sends one message to each channel to activate it.
+    ///
+    /// The groups must already exist. `payload` is the payload size in bytes.
     ///
     /// # Errors
-    /// The server is not there, refuses a login, or does not answer.
+    /// Fails if the server is unreachable, rejects a login or does not respond.
     pub fn start(target: &Target, messages: MessageFactory, plan: Plan, payload: usize) -> Result<ChannelLoad, String> {
         let net = target.log_in_all(&plan.uids)?;
         let mut roles =
@@ -125,11 +144,11 @@ impl ChannelLoad {
         self.send_unpaced(self.channels.len() as u64, 256, &mut |_| {})
     }
 
-    /// Sends `count` messages, by turns to all channels, as fast as the server acknowledges them. `said` is told once a
-    /// second how many are sent.
+    /// Sends `count` messages round-robin to all channels, as fast as the server acknowledges them. Calls `on_progress`
+    /// once per second with the number of messages sent.
     ///
     /// # Errors
-    /// This program cannot go on, or the server does not keep on answering.
+    /// Fails if polling fails, a connection is lost, or the server stops responding for 30 s.
     pub fn fill(&mut self, count: u64, on_progress: &mut dyn FnMut(u64)) -> Result<(), String> {
         self.send_unpaced(count, FILL_UNACKED_MAX, on_progress)
     }
@@ -153,7 +172,7 @@ impl ChannelLoad {
                 }
                 if last_progress.1.elapsed() > Duration::from_secs(30) {
                     return Err(format!(
-                        "{} messages have no SENDACK after 30 s: is the server healthy?",
+                        "no SENDACK received for 30 s with {} messages pending; check the server",
                         self.unacked
                     ));
                 }
@@ -166,7 +185,7 @@ impl ChannelLoad {
         match self.drain(Duration::from_secs(30))? {
             true => Ok(()),
             false => Err(format!(
-                "of {count} messages {} have no SENDACK and {} deliveries are missing after 30 s: is the server healthy?{}",
+                "sent {count} messages, but {} SENDACKs and {} deliveries are missing after 30 s; check the server{}",
                 self.unacked,
                 self.undelivered,
                 self.lost_reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default()
@@ -178,30 +197,32 @@ impl ChannelLoad {
         self.start.elapsed().as_nanos() as u64
     }
 
-    /// Messages accepted so far.
+    /// Returns the number of messages that the server has accepted so far.
     #[must_use]
     pub fn accepted(&self) -> u64 {
         self.acked
     }
 
-    /// Deliveries that each message costs, on average over the channels.
+    /// Returns the average number of receivers per channel.
     #[must_use]
     pub fn average_fan_out(&self) -> f64 {
         let deliveries: u64 = self.channels.iter().map(|c| u64::from(c.check.receivers())).sum();
         deliveries as f64 / self.channels.len() as f64
     }
 
-    /// The violations so far.
+    /// Returns the violations found so far.
     #[must_use]
     pub fn violations(&self) -> &Violations {
         &self.violations
     }
 
-    /// Sends `rate` messages a second, evenly: for `warm_up`, then for `measured`. `watch` is asked once a second, and
-    /// ends the phase with a reason.
+    /// Runs one phase: sends `rate` evenly spaced messages per second, first for `warmup` and then for `measured`.
+    ///
+    /// Calls `on_tick` once per second, which can abort the phase by returning `Break` with a reason. The CPU time of
+    /// `server` is measured if it is given.
     ///
     /// # Errors
-    /// This program cannot go on.
+    /// Fails if polling the sockets fails.
     pub fn run(
         &mut self,
         rate: f64,
@@ -263,7 +284,7 @@ impl ChannelLoad {
         Ok(self.phase.clone())
     }
 
-    /// How a phase stands, before which so many messages had been sent, acknowledged and delivered.
+    /// Returns the progress of the current phase. The array holds the run's totals at the start of the phase.
     fn tick(&self, second: u64, warming_up: bool, rate: f64, [sent, acked, delivered]: [u64; 3]) -> ProgressTick {
         ProgressTick {
             second,
@@ -279,10 +300,10 @@ impl ChannelLoad {
         }
     }
 
-    /// Waits until nothing is outstanding; false if that took longer than `most`.
+    /// Waits for all outstanding SENDACKs and deliveries. Returns `false` on timeout or if a connection was lost.
     ///
     /// # Errors
-    /// This program cannot go on.
+    /// Fails if polling the sockets fails.
     pub fn drain(&mut self, timeout: Duration) -> Result<bool, String> {
         let deadline = Instant::now() + timeout;
         while self.outstanding() > 0 && self.lost_reason.is_none() {
@@ -297,19 +318,20 @@ impl ChannelLoad {
         Ok(self.lost_reason.is_none())
     }
 
-    /// SENDACKs and deliveries that are missing.
+    /// Returns the number of SENDACKs and deliveries that have not arrived yet.
     #[must_use]
     pub fn outstanding(&self) -> u64 {
         self.unacked + self.undelivered
     }
 
-    /// The latest phase, with what arrived since it ended.
+    /// Returns the statistics of the latest phase, including responses that arrived after it ended.
     #[must_use]
     pub fn last_phase(&self) -> PhaseStats {
         self.phase.clone()
     }
 
-    /// These receivers read no more, and are owed nothing from now on. To be called while nothing is outstanding.
+    /// Makes `receivers` stop reading, and stops expecting deliveries to them. Call this only while nothing is
+    /// outstanding.
     pub fn stall(&mut self, receivers: impl Iterator<Item = ConnIndex>) {
         for conn in receivers {
             if let ConnRole::Receiver { channel_index, receiver_index } = self.roles[conn] {
@@ -320,7 +342,7 @@ impl ChannelLoad {
         }
     }
 
-    /// How many connections read no more, and how many of them the server has closed.
+    /// Returns the number of stalled connections, and how many of them the server has closed.
     #[must_use]
     pub fn stalled_counts(&mut self) -> (u64, u64) {
         let stalled = |(conn, role): (ConnIndex, &ConnRole)| matches!(role, ConnRole::Stalled).then_some(conn);
@@ -329,7 +351,9 @@ impl ChannelLoad {
         (stalled.len() as u64, closed as u64)
     }
 
-    /// Ends the run: whatever is missing now is lost. What must be stored is for [`verify`](super::verify).
+    /// Ends the run and reports every missing SENDACK or delivery as a violation.
+    ///
+    /// Returns all violations, and the expected contents of each channel for the `verify` module.
     #[must_use]
     pub fn finish(mut self) -> (Violations, Vec<ExpectedChannel>) {
         for channel in &self.channels {
@@ -340,6 +364,7 @@ impl ChannelLoad {
         (self.violations, expected)
     }
 
+    /// Queues one message for the next channel in round-robin order. `due` is its scheduled send time.
     fn send(&mut self, due: u64) {
         let index = self.next_channel % self.channels.len();
         self.next_channel += 1;
@@ -348,7 +373,7 @@ impl ChannelLoad {
         self.messages.fill_payload(index as u32, no, &mut self.payload);
         let conn = spec.senders[no as usize % spec.senders.len()];
         let ConnRole::Sender { sent, .. } = &mut self.roles[conn] else {
-            unreachable!("a sender does not receive");
+            unreachable!("a sending connection must have the sender role");
         };
         *sent += 1;
         let message = OutgoingMessage {
@@ -359,7 +384,7 @@ impl ChannelLoad {
             flags: Flags::RED_DOT,
             payload: &self.payload,
         };
-        self.net.send(conn, &message).expect("sizes were checked at the start");
+        self.net.send(conn, &message).expect("the payload size was validated at startup");
         self.sent += 1;
         self.unacked += 1;
         self.undelivered += u64::from(check.receivers());
@@ -371,12 +396,12 @@ impl ChannelLoad {
         }
     }
 
-    /// Which message of which channel the SENDACK with this client seq is for.
+    /// Maps a SENDACK's `client_seq` to (channel index, message number). Returns `None` if `conn` is not a sender.
     fn message_for_ack(&self, conn: ConnIndex, client_seq: u32) -> Option<(usize, u64)> {
         let ConnRole::Sender { channel_indexes, sender_index, .. } = &self.roles[conn] else {
             return None;
         };
-        // Its rooms come up in turn, so the count says which it was.
+        // A sender cycles through its channels in a fixed order, so its send count identifies the channel.
         let (count, send_index) = (channel_indexes.len(), (client_seq as usize).wrapping_sub(1));
         let channel_index = *channel_indexes.get(send_index.checked_rem(count)?)? as usize;
         let no = (send_index / count * self.channels[channel_index].spec.senders.len() + sender_index) as u64;
@@ -387,6 +412,7 @@ impl ChannelLoad {
         (self.window.0..self.window.1).contains(&due)
     }
 
+    /// Waits up to `timeout` for socket events and handles them.
     fn poll_once(&mut self, timeout: Duration) -> Result<(), String> {
         let mut events = std::mem::take(&mut self.events);
         self.net.poll(timeout, &mut events).map_err(|e| format!("epoll: {e}"))?;
@@ -459,8 +485,8 @@ impl ChannelLoad {
         let before = (check.unacked(), check.undelivered());
         let outcome = check.on_recv(receiver, no, recv, intact, &mut self.violations);
         self.update_totals(index, before);
-        // Without it the server would send the message again.
-        self.net.recv_ack(conn, recv).expect("a seq that was received can be sent");
+        // Without a RECVACK, the server would retransmit the message.
+        self.net.recv_ack(conn, recv).expect("a received seq should fit in a RECVACK");
         match outcome {
             DeliveryOutcome::First { due, is_last } => {
                 self.delivered += 1;
@@ -481,7 +507,7 @@ impl ChannelLoad {
         }
     }
 
-    /// Keeps the sums over all channels in step with one, whose counts were `before`.
+    /// Updates the totals after a change in channel `index`. `before` is its previous (unacked, undelivered) count.
     fn update_totals(&mut self, index: usize, before: (u64, u64)) {
         let check = &self.channels[index].check;
         self.unacked = self.unacked - before.0 + check.unacked();

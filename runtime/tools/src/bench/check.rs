@@ -1,12 +1,14 @@
-//! What must be true of every run, channel by channel: one ack per SEND, each acked message delivered once to each
-//! receiver, in order, no gap.
+//! Per-channel correctness checks for a benchmark run.
+//!
+//! Every SEND must get exactly one SENDACK. Every accepted message must be delivered to each receiver exactly once, in
+//! order and without gaps. Messages are numbered from 0 within each channel, in the order of sending.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use wukong_proto::{Flags, ReasonCode, Recv, SendAck};
 
-/// The violations found so far: how many of each kind, and the first few in words.
+/// The violations found so far: a count per kind, and descriptions of the first 12.
 #[derive(Clone, Debug, Default)]
 pub struct Violations {
     counts: BTreeMap<&'static str, u64>,
@@ -14,7 +16,7 @@ pub struct Violations {
 }
 
 impl Violations {
-    /// Adds one.
+    /// Records a violation. Calls `describe` only if the violation is kept as an example.
     pub fn add(&mut self, kind: &'static str, describe: impl FnOnce() -> String) {
         *self.counts.entry(kind).or_default() += 1;
         if self.examples.len() < 12 {
@@ -22,101 +24,106 @@ impl Violations {
         }
     }
 
-    /// Whether there are none.
+    /// Returns `true` if no violation was recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// How many of each kind.
+    /// Returns the number of violations of each kind.
     #[must_use]
     pub fn counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.counts
     }
 
-    /// The first few in words.
+    /// Returns descriptions of the first 12 violations.
     #[must_use]
     pub fn examples(&self) -> &[String] {
         &self.examples
     }
 }
 
-/// A message of which something is still outstanding, or the latest ones.
+/// The state of a message that is in flight or was completed recently.
 #[derive(Clone, Copy, Debug)]
 struct SentMessage {
-    /// Nanoseconds since the start of the run at which it was due.
+    /// The scheduled send time, in nanoseconds since the start of the run.
     due: u64,
     acked: bool,
+    /// The reason code, if the server rejected the message.
     refused: Option<ReasonCode>,
-    /// Where the server put it, by the first SENDACK or RECV that said so.
+    /// The ID and seq from the first SENDACK or RECV for this message. `None` until one arrives.
     position: Option<LogPosition>,
-    /// Receivers who do not have it yet.
+    /// The number of receivers that have not received the message yet.
     pending_receivers: u32,
 }
 
-/// Where the server put a message.
+/// The message ID and seq that the server assigned to a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LogPosition {
     id: i64,
     seq: u64,
 }
 
-/// What an ack was good for.
+/// The result of checking a SENDACK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// Accepted; the message had been due at this time.
+    /// The server accepted the message. `due` is its scheduled send time.
     Accepted { due: u64 },
-    /// Refused with this reason.
+    /// The server rejected the message with this reason code.
     Refused(ReasonCode),
-    /// A flaw; it was counted.
+    /// The SENDACK is incorrect, and a violation was recorded.
     Violation,
 }
 
-/// What a delivery was good for.
+/// The result of checking a RECV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryOutcome {
-    /// The first time to this receiver; the message had been due at this time. `last`: now everybody has it.
+    /// The first delivery of the message to this receiver. `due` is the scheduled send time. `is_last` is `true` if all
+    /// receivers now have the message.
     First { due: u64, is_last: bool },
-    /// Again, marked as such.
+    /// A retransmission with the DUP flag set.
     Retry,
-    /// A flaw; it was counted.
+    /// The RECV is incorrect, and a violation was recorded.
     Violation,
 }
 
-/// Seqs that one receiver may be owed while later ones are there already: beyond it they count as a gap at once.
+/// The maximum number of skipped seqs tracked per receiver. Above it, a gap is reported immediately.
 const MISSING_SEQS_MAX: u64 = 1_000;
 
-/// What one receiver has.
+/// The seqs that one receiver has received.
 #[derive(Clone, Debug, Default)]
 struct ReceiverState {
-    /// The highest seq; 0 before the first message.
+    /// The highest seq received, or 0 before the first message.
     last_seq: u64,
-    /// Lower ones that it does not have. Each comes late, or never.
+    /// Seqs below `last_seq` that have not arrived. Each becomes a violation: out of order if it arrives later,
+    /// otherwise a gap.
     missing_seqs: BTreeSet<u64>,
-    /// Reads no more: nothing is owed to it.
+    /// If `true`, the receiver has stopped reading and no deliveries to it are expected.
     stalled: bool,
 }
 
-/// The state of one channel: the messages of its senders, who write by turns, to its receivers, who never write.
+/// Checks the SENDACKs and RECVs of one channel. Its senders send in round-robin order, and its receivers never send.
 #[derive(Clone, Debug, Default)]
 pub struct ChannelCheck {
     name: Rc<str>,
-    /// Number of the first message of `sent`.
+    /// The message number of the first element of `sent`.
     first_no: u64,
     sent: VecDeque<SentMessage>,
     receiver_states: Vec<ReceiverState>,
-    /// How many of the seats are not gone.
+    /// The number of receivers that are not stalled.
     active_receivers: u32,
     unacked: u64,
     undelivered: u64,
-    /// By sender: the latest of its messages whose seq is known, and that seq.
+    /// For each sender, the (message number, seq) of its latest message whose seq is known.
     last_by_sender: Vec<Option<(u64, u64)>>,
     accepted: u64,
+    /// The number of rejected messages that may have been stored anyway.
     uncertain: u64,
 }
 
 impl ChannelCheck {
-    /// A channel, called `name` in findings. Message n is of sender n modulo `senders`.
+    /// Creates the state for a channel without messages. `name` identifies the channel in violations. Message `n` must
+    /// be sent by sender `n % senders`.
     #[must_use]
     pub fn new(name: String, senders: usize, receivers: usize) -> ChannelCheck {
         let (last_by_sender, receiver_states, active_receivers) =
@@ -124,7 +131,7 @@ impl ChannelCheck {
         ChannelCheck { name: name.into(), last_by_sender, receiver_states, active_receivers, ..ChannelCheck::default() }
     }
 
-    /// A message was sent that was due at `due`; returns its number.
+    /// Records a sent message with the scheduled send time `due`, and returns its message number.
     pub fn on_send(&mut self, due: u64) -> u64 {
         let pending_receivers = self.receivers();
         self.sent.push_back(SentMessage { due, acked: false, refused: None, position: None, pending_receivers });
@@ -133,48 +140,48 @@ impl ChannelCheck {
         self.sent_count() - 1
     }
 
-    /// How many receivers are owed each message.
+    /// Returns the number of receivers that must receive each message. Stalled receivers are excluded.
     #[must_use]
     pub fn receivers(&self) -> u32 {
         self.active_receivers
     }
 
-    /// From now on this receiver is owed nothing. To be called while nothing is outstanding.
+    /// Stops expecting deliveries to `receiver`. Call this only while nothing is outstanding.
     pub fn mark_stalled(&mut self, receiver: usize) {
         self.active_receivers -= u32::from(!std::mem::replace(&mut self.receiver_states[receiver].stalled, true));
     }
 
-    /// How many messages have no SENDACK.
+    /// Returns the number of messages that are waiting for a SENDACK.
     #[must_use]
     pub fn unacked(&self) -> u64 {
         self.unacked
     }
 
-    /// How many deliveries of messages that were not refused are missing.
+    /// Returns the number of expected deliveries that have not arrived. Rejected messages are excluded.
     #[must_use]
     pub fn undelivered(&self) -> u64 {
         self.undelivered
     }
 
-    /// How many messages were accepted, and of how many refused ones the outcome is unknown.
+    /// Returns the number of accepted messages, and the number of rejected messages that may have been stored anyway.
     #[must_use]
     pub fn accepted(&self) -> (u64, u64) {
         (self.accepted, self.uncertain)
     }
 
-    /// How many messages were sent.
+    /// Returns the number of messages sent to the channel.
     #[must_use]
     pub fn sent_count(&self) -> u64 {
         self.first_no + self.sent.len() as u64
     }
 
-    /// How many write to it.
+    /// Returns the number of connections that send to the channel.
     #[must_use]
     pub fn senders(&self) -> usize {
         self.last_by_sender.len()
     }
 
-    /// The name given in [`new`](ChannelCheck::new).
+    /// Returns the name that identifies the channel in violations.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -184,14 +191,14 @@ impl ChannelCheck {
         self.sent.get_mut(usize::try_from(no.checked_sub(self.first_no)?).ok()?)
     }
 
-    /// A SENDACK for message `no`.
+    /// Checks a SENDACK for message `no`.
     pub fn on_ack(&mut self, no: u64, ack: &SendAck, violations: &mut Violations) -> AckOutcome {
         let name = self.name.clone();
         let was_sent = no < self.sent_count();
         let sent = match self.message_mut(no) {
             Some(sent) if !sent.acked && sent.refused.is_none() => sent,
             _ => {
-                let kind = if was_sent { "second SENDACK" } else { "SENDACK for unknown message" };
+                let kind = if was_sent { "duplicate SENDACK" } else { "SENDACK for unknown message" };
                 violations.add(kind, || format!("{name}, message {no}"));
                 return AckOutcome::Violation;
             }
@@ -204,7 +211,7 @@ impl ChannelCheck {
             self.unacked -= 1;
             self.undelivered -= u64::from(pending_receivers);
             if delivered && !is_outcome_unknown(ack.reason) {
-                violations.add("refused but delivered", || format!("{name}, message {no}: {}", ack.reason));
+                violations.add("rejected but delivered", || format!("{name}, message {no}: {}", ack.reason));
             }
             self.evict_completed();
             return AckOutcome::Refused(ack.reason);
@@ -222,10 +229,11 @@ impl ChannelCheck {
         if valid { AckOutcome::Accepted { due } } else { AckOutcome::Violation }
     }
 
-    /// The server says that message `no` is there: as it said before, and in the order of its sender.
+    /// Records the position of message `no`. Returns `false` and adds a violation if the position differs from the one
+    /// reported earlier, or breaks the order of the sender's messages.
     fn check_position(&mut self, no: u64, position: LogPosition, violations: &mut Violations) -> bool {
         let name = self.name.clone();
-        let sent = self.message_mut(no).expect("the caller has looked it up");
+        let sent = self.message_mut(no).expect("the caller checked that the message is tracked");
         if let Some(previous) = sent.position {
             if previous != position {
                 violations
@@ -249,7 +257,8 @@ impl ChannelCheck {
         valid
     }
 
-    /// A RECV of message `no` at one receiver; `intact` says whether its payload is what was sent.
+    /// Checks a RECV of message `no` at `receiver`. `intact` is `true` if its sender, channel and payload match the
+    /// SEND.
     pub fn on_recv(
         &mut self,
         receiver: usize,
@@ -273,7 +282,7 @@ impl ChannelCheck {
             return DeliveryOutcome::Violation;
         }
         let last_seq = self.receiver_states[receiver].last_seq;
-        // Long settled: its place is forgotten.
+        // The position of an evicted message is no longer known, so assume that it matches.
         let known_position = self.message_mut(no).map_or(Some(position), |sent| sent.position);
         if last_seq >= position.seq && known_position == Some(position) {
             if recv.flags.with(Flags::DUP) == recv.flags {
@@ -304,7 +313,7 @@ impl ChannelCheck {
         self.receiver_states[receiver].last_seq = position.seq;
         valid &= self.check_position(no, position, violations);
         let stalled = self.receiver_states[receiver].stalled;
-        let sent = self.message_mut(no).expect("it is not settled");
+        let sent = self.message_mut(no).expect("an incomplete message is never evicted");
         let was_pending = sent.refused.is_none() && !stalled;
         sent.pending_receivers -= u32::from(was_pending);
         let SentMessage { due, refused, pending_receivers, .. } = *sent;
@@ -313,7 +322,7 @@ impl ChannelCheck {
             None => {}
             Some(reason) if is_outcome_unknown(reason) => {}
             Some(reason) => {
-                violations.add("refused but delivered", || format!("{name}, message {no}: {reason}"));
+                violations.add("rejected but delivered", || format!("{name}, message {no}: {reason}"));
                 valid = false;
             }
         }
@@ -322,7 +331,7 @@ impl ChannelCheck {
         if valid { DeliveryOutcome::First { due, is_last } } else { DeliveryOutcome::Violation }
     }
 
-    /// A message came that later ones had passed.
+    /// Handles a message that arrived after one with a higher seq. It is reported as out of order instead of lost.
     fn on_late_recv(&mut self, receiver: usize, no: u64, position: LogPosition, violations: &mut Violations) {
         let (name, last_seq, stalled) =
             (self.name.clone(), self.receiver_states[receiver].last_seq, self.receiver_states[receiver].stalled);
@@ -342,7 +351,8 @@ impl ChannelCheck {
         self.evict_completed();
     }
 
-    /// Keeps the last 64 settled messages, so that a second copy of one is told from a retry.
+    /// Evicts old completed messages. The last 64 messages are kept to distinguish a retransmission from a message that
+    /// was stored twice.
     fn evict_completed(&mut self) {
         while self.sent.len() > 64 && self.sent.front().is_some_and(SentMessage::is_complete) {
             self.sent.pop_front();
@@ -350,11 +360,11 @@ impl ChannelCheck {
         }
     }
 
-    /// The run is over: whatever is missing now is lost.
+    /// Reports every missing SENDACK and delivery as a violation. Call this at the end of the run.
     pub fn finish(&self, violations: &mut Violations) {
         for (receiver, state) in self.receiver_states.iter().enumerate() {
             for seq in &state.missing_seqs {
-                violations.add("gap", || format!("{}, receiver {receiver}: seq {seq} never came", self.name));
+                violations.add("gap", || format!("{}, receiver {receiver}: seq {seq} was never delivered", self.name));
             }
         }
         for (no, sent) in (self.first_no..).zip(&self.sent) {
@@ -364,7 +374,7 @@ impl ChannelCheck {
                 let total = self.receivers();
                 violations.add("acked but not delivered", || {
                     format!(
-                        "{}, message {no}, {:?}, to {} of {total}",
+                        "{}, message {no}, {:?}: missing at {} of {total} receivers",
                         self.name, sent.position, sent.pending_receivers
                     )
                 });
@@ -379,7 +389,8 @@ impl SentMessage {
     }
 }
 
-/// After these the message may have been stored all the same (semantics of an owed ack that timed out).
+/// Returns `true` if a message that was rejected with `reason` may have been stored anyway, as when its pending ack
+/// times out. The codes are `SystemError` (15) and `NodeNotMatch` (18).
 #[must_use]
 pub fn is_outcome_unknown(reason: ReasonCode) -> bool {
     matches!(reason.0, 15 | 18)

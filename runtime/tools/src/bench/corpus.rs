@@ -1,22 +1,26 @@
-//! Made-up chat for the workload `search`, the same in every run: half of the messages in Latin letters and half in Chinese
-//! characters, with words as frequent as Zipf's law says. It knows which messages have each word.
+//! Deterministic synthetic chat messages for the `search` workload.
+//!
+//! Half of the messages use Latin letters and half use Chinese characters. Word frequencies follow Zipf's law.
 
-/// Words of each script.
+/// The number of distinct words per script (Latin or Chinese).
 pub const VOCABULARY_SIZE: usize = 50_000;
-/// Words of a message: at least, and at most.
+/// The minimum and maximum number of words in a message.
 const MESSAGE_WORDS: (usize, usize) = (3, 17);
-/// Chinese words have one of so many first characters, and one of as many others and one.
+/// The number of possible first characters of a Chinese word. The second character comes from a separate range that is
+/// larger by one.
 const CHINESE_CHAR_COUNT: usize = 1_500;
 
-/// A word: its script, and its place in that by frequency.
+/// A word of the synthetic vocabulary.
 #[derive(Clone, Copy, Debug)]
 pub struct Word {
+    /// `true` for a Chinese word, `false` for a Latin one.
     pub chinese: bool,
+    /// The frequency rank within the script. 0 is the most frequent word.
     pub rank: usize,
 }
 
 impl Word {
-    /// No word begins another, or is found across two neighbours.
+    /// Returns the spelling of the word. No word is a prefix of another, or matches across two adjacent words.
     pub fn text(self) -> String {
         if self.chinese {
             let offsets = [self.rank % CHINESE_CHAR_COUNT, CHINESE_CHAR_COUNT + self.rank % (CHINESE_CHAR_COUNT + 1)];
@@ -31,12 +35,12 @@ impl Word {
     }
 }
 
-/// See the module.
+/// A message generator that also keeps an inverted index, to compute the expected results of queries.
 pub struct Corpus {
     seed: u64,
-    /// By word, the messages that have it, ascending.
+    /// For each word, the numbers of the messages that contain it, in ascending order.
     postings: Vec<Vec<usize>>,
-    /// By message.
+    /// The group of each message, indexed by message number.
     groups: Vec<usize>,
 }
 
@@ -52,12 +56,12 @@ impl Corpus {
         (self.seed >> 32) as f64 / (1_u64 << 32) as f64
     }
 
-    /// A number below `end`.
+    /// Returns a pseudo-random number in `0..end`.
     pub fn random_below(&mut self, end: usize) -> usize {
         (self.random_fraction() * end as f64) as usize
     }
 
-    /// The group and the text of the next message.
+    /// Generates the next message. Returns its group (in `0..groups`) and its text.
     pub fn next_message(&mut self, groups: usize) -> (usize, String) {
         let (no, group, chinese) = (self.groups.len(), self.random_below(groups), self.random_below(2) == 1);
         self.groups.push(group);
@@ -73,7 +77,7 @@ impl Corpus {
         (group, words.join(if chinese { "" } else { " " }))
     }
 
-    /// The messages of the first so many groups that have both words, newest first.
+    /// Returns the numbers of the messages in groups `0..groups` that contain both words, newest first.
     pub fn matches(&self, [first, second]: [Word; 2], groups: usize) -> impl Iterator<Item = usize> {
         let is_match =
             move |no: &usize| self.groups[*no] < groups && self.postings[second.index()].binary_search(no).is_ok();

@@ -1,4 +1,5 @@
-//! Workload `failover`: a node with many connections and active channels is killed, and the others take over.
+//! The `failover` workload: kills a node that has many connections and active channels, and measures how long the
+//! surviving nodes need to take over.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -17,21 +18,21 @@ use super::self_host::LocalServer;
 use super::server::Counters;
 use super::target::Target;
 
-/// Logins under way at a time after the death.
+/// The maximum number of concurrent logins while users reconnect.
 const LOGINS_IN_FLIGHT_MAX: usize = 256;
-/// For one message in each channel.
+/// The timeout for one message to be acknowledged in every channel.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
-/// Before messages that were refused for now are sent again.
+/// The delay before resending messages that were rejected with a retryable error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const GROUP: u8 = 2;
 
-/// Connections at a node that stays, which write to the groups by turns.
+/// Connections to a surviving node that send to the groups. Group `i` uses connection `i % net.count()`.
 struct Writers<'a> {
     net: ConnPool,
     groups: Vec<Text>,
     messages: &'a MessageFactory,
     payload: Vec<u8>,
-    /// Messages that were refused for now, and sent again.
+    /// The number of messages that were resent after a retryable error.
     retries: u64,
 }
 
@@ -49,14 +50,15 @@ impl Writers<'_> {
         self.net.send(group % self.net.count(), &message).map_err(|e| e.to_string())
     }
 
-    /// Sends the message `seq` to all groups at once. Returns when each was acknowledged, earliest first.
+    /// Sends one message to every group at once and expects each to be stored at `seq`. Returns the arrival times of
+    /// the SENDACKs in ascending order.
     fn send_round(&mut self, seq: u64, report: &mut Report) -> Result<Vec<Instant>, String> {
         let (start, mut acked, mut events) = (Instant::now(), Vec::new(), Vec::new());
         let (mut due, mut due_at): (Vec<usize>, _) = ((0..self.groups.len()).collect(), start);
         while acked.len() < self.groups.len() {
             if start.elapsed() > ROUND_TIMEOUT {
                 return Err(format!(
-                    "{} of {} channels took a message in {ROUND_TIMEOUT:?}",
+                    "only {} of {} channels accepted a message within {ROUND_TIMEOUT:?}",
                     acked.len(),
                     self.groups.len()
                 ));
@@ -71,7 +73,9 @@ impl Writers<'_> {
                 let ack = match event.kind {
                     NetEventKind::Event(Event::SendAck(ack)) => ack,
                     NetEventKind::Event(_) => continue,
-                    NetEventKind::Lost(reason) => return Err(format!("a writer at a node that stays: {reason}")),
+                    NetEventKind::Lost(reason) => {
+                        return Err(format!("a sender lost its connection to a surviving node: {reason}"));
+                    }
                 };
                 if matches!(ack.reason, ReasonCode::RATE_LIMIT | ReasonCode::SYSTEM_ERROR) {
                     self.retries += 1;
@@ -88,10 +92,11 @@ impl Writers<'_> {
     }
 }
 
-/// So many names whose slots the node with this address leads. A group lies in the slot of a user of the same name.
+/// Returns `count` names whose slots are led by the node with the client address `node`. The names work as uids and as
+/// group IDs, because a user and a group with the same name hash to the same slot.
 fn names_led_by(target: &Target, node: SocketAddr, prefix: &str, count: usize) -> Result<Vec<String>, String> {
     let nodes = target.nodes.as_ref().ok_or("failover needs --nodes 3")?;
-    // Twice as many as an even spread would need, and some more for small counts.
+    // Generate twice as many candidates as an even distribution would need, plus a margin for small counts.
     let names: Vec<String> = (0..2 * nodes.http.len() * (count + 32)).map(|i| format!("{prefix}{i:06}")).collect();
     let routes = nodes.route(&target.api("failover")?, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
     let led: Vec<String> =
@@ -99,7 +104,8 @@ fn names_led_by(target: &Target, node: SocketAddr, prefix: &str, count: usize) -
     led.get(..count).map(<[String]>::to_vec).ok_or_else(|| format!("the node at {node} leads too few slots"))
 }
 
-/// Makes the groups that `victim` leads, each of a writer and one of `users`, and connects the writers.
+/// Creates groups in slots that `victim` leads, and connects the writers. Each group has one writer and one of `users`
+/// as members.
 fn set_up_writers<'a>(
     args: &Args,
     target: &Target,
@@ -117,14 +123,18 @@ fn set_up_writers<'a>(
     Ok(Writers { net, groups, messages, payload: vec![0; args.payload], retries: 0 })
 }
 
-/// What the clients of the node that dies come to.
+/// The result of reconnecting the users of the killed node.
 struct ReconnectResult {
-    /// When the last login was answered.
+    /// The time at which the last login completed.
     finished_at: Instant,
+    /// The number of users that failed to log in again.
     refused: u64,
 }
 
-/// The users, on a thread of their own. They say when they are at `first`, go to `others` at the word, and stay until `words` is dropped.
+/// Runs the users' connections on a separate thread.
+///
+/// Logs in at `victim_target` and signals `ready_tx`. After a signal on `killed_rx`, logs in at `survivors` and stays
+/// connected until that channel is closed.
 fn run_users(
     [victim_target, survivors]: [&Target; 2],
     (uids, token): (&[String], &str),
@@ -145,19 +155,24 @@ fn run_users(
     Ok(reconnect)
 }
 
-/// What the channels come to.
+/// The measurements of the channel takeover.
 struct TakeoverResult {
     killed_at: Instant,
+    /// The arrival time of each channel's first SENDACK after the kill, in ascending order.
     acked: Vec<Instant>,
-    /// Counters of the nodes that stay, just before the death.
+    /// The counters of the surviving nodes just before the kill.
     counters_before: Counters,
 }
 
 fn read_counters(target: &Target) -> Result<Counters, String> {
-    target.metrics().as_deref().and_then(Counters::read).ok_or_else(|| "a node that stays has no metrics".into())
+    target
+        .metrics()
+        .as_deref()
+        .and_then(Counters::read)
+        .ok_or_else(|| "cannot read /metrics from a surviving node".into())
 }
 
-/// Makes all channels active, kills their node, tells the users, and writes to each channel once more.
+/// Activates all channels, kills their leader, signals the users' thread, and sends one more message to each channel.
 fn kill_and_measure(
     writers: &mut Writers<'_>,
     victim: &mut LocalServer,
@@ -165,10 +180,10 @@ fn kill_and_measure(
     killed_tx: Sender<()>,
     report: &mut Report,
 ) -> Result<TakeoverResult, String> {
-    // The first message makes a channel. The second leaves all of them active at once.
+    // The first round creates the channels. The second ensures that all of them are active at the same time.
     writers.send_round(1, report)?;
     writers.send_round(2, report)?;
-    eprintln!("their node is killed");
+    eprintln!("killing the node that leads the groups");
     let (counters_before, killed_at) = (read_counters(survivors)?, Instant::now());
     writers.retries = 0;
     victim.kill()?;
@@ -176,11 +191,13 @@ fn kill_and_measure(
     Ok(TakeoverResult { killed_at, counters_before, acked: writers.send_round(3, report)? })
 }
 
-/// Connects `--conns` users to `victim`, has it lead `--channels` active groups, and kills it. Then the users connect to the other nodes
-/// while each group is sent a message.
+/// Runs the `failover` workload.
+///
+/// Connects `--conns` users to `victim`, creates `--channels` active groups that it leads, and kills it. The users then
+/// reconnect to the other nodes while one message is sent to each group.
 ///
 /// # Errors
-/// No run took place, or the others did not take over.
+/// Fails if the run cannot be set up, or if the surviving nodes do not take over.
 pub fn run(
     args: &Args,
     target: &Target,
@@ -192,7 +209,7 @@ pub fn run(
     let victim_target = Target { addr, nodes: None, ..target.clone() };
     let survivors = Target { nodes: target.nodes.as_ref().map(|nodes| nodes.without(addr)), ..target.clone() };
     let uids: Vec<String> = (0..args.conns).map(|i| format!("d{}u{i:06}", messages.run_id())).collect();
-    eprintln!("{} groups are made, and {} users connect", args.channels(), uids.len());
+    eprintln!("creating {} groups and connecting {} users", args.channels(), uids.len());
     let token = target.set_tokens(&uids)?;
     let mut writers = set_up_writers(args, target, messages, addr, &uids)?;
 
@@ -204,17 +221,17 @@ pub fn run(
             ready_rx.recv().ok().map(|()| kill_and_measure(&mut writers, victim, &survivors, killed_tx, &mut report));
         (reconnect.join(), takeover)
     });
-    let (takeover, reconnect) = (takeover.transpose()?, reconnect.map_err(|_| "the users' thread panicked")??);
-    let TakeoverResult { killed_at, acked, counters_before } = takeover.ok_or("the users did not get in")?;
+    let (takeover, reconnect) = (takeover.transpose()?, reconnect.map_err(|_| "the login thread panicked")??);
+    let TakeoverResult { killed_at, acked, counters_before } = takeover.ok_or("the users failed to log in")?;
     let entries =
         read_counters(&survivors)?.since(&counters_before).get("wukongim_slot_entries_total").copied().unwrap_or(0.0);
     victim.restart(true, None)?;
 
     if reconnect.refused > 0 {
         report.add_violation(
-            "no login",
+            "login failed",
             reconnect.refused,
-            format!("{} of {} users did not come back", reconnect.refused, uids.len()),
+            format!("{} of {} users failed to reconnect", reconnect.refused, uids.len()),
         );
     }
     let times = [reconnect.finished_at, acked[0], acked[acked.len() / 2], acked[acked.len() - 1]];
@@ -224,10 +241,17 @@ pub fn run(
         .add_row("killed", format!("a node with {} connections that led {} active channels", uids.len(), acked.len()));
     report.add_row(
         "users",
-        format!("all registered again after {reconnect_secs:.2} s, {LOGINS_IN_FLIGHT_MAX} at a time (closed loop)"),
+        format!("all reconnected after {reconnect_secs:.2} s, {LOGINS_IN_FLIGHT_MAX} at a time (closed loop)"),
     );
-    report.add_row("channels", format!("a message was taken by one after {first_ack_secs:.2} s, half {half_acked_secs:.2} s, all {all_acked_secs:.2} s"));
-    report.add_row("meanwhile", format!("{entries} entries of slots; {retries} messages were refused and sent again"));
+    report.add_row(
+        "channels",
+        format!(
+            "first SENDACK after {first_ack_secs:.2} s, half after {half_acked_secs:.2} s, \
+        all after {all_acked_secs:.2} s"
+        ),
+    );
+    report
+        .add_row("during failover", format!("{entries} slot log entries; {retries} messages were rejected and resent"));
     let results = json!({
         "registered_seconds": reconnect_secs, "first_ack_seconds": first_ack_secs, "half_acked_seconds": half_acked_secs,
         "all_acked_seconds": all_acked_secs, "slot_entries": entries, "retries": retries,

@@ -1,4 +1,4 @@
-//! A server for the generator's own tests: answers CONNECT, SEND and PING from memory, and misbehaves when asked to.
+//! A fake server for testing the load generator. It handles CONNECT, SEND and PING in memory and can inject a fault.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -14,20 +14,30 @@ use wukong_proto::{
     encode_recv, encode_send_ack,
 };
 
-/// What the server does wrong, once, with the 100th message (and connections, with the first).
+/// A fault for the fake server to inject. `RejectsLogins` affects every login. The others affect only the 100th SEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
+    /// Behaves correctly.
     None,
+    /// Sends no SENDACK.
     NoAck,
+    /// Sends the SENDACK twice.
     TwoAcks,
+    /// Acknowledges the message but does not deliver it.
     NoDelivery,
+    /// Delivers the message twice, without the DUP flag.
     TwoDeliveries,
+    /// Skips a seq.
     Gap,
+    /// Modifies the RECV after signing it.
     Tampered,
+    /// Rejects the message with `RateLimit`.
     RejectsSend,
+    /// Rejects logins with `AuthFail`.
     RejectsLogins,
+    /// Stops responding on all connections.
     Hangs,
-    /// Closes the connection without a word.
+    /// Closes the connection without sending a DISCONNECT.
     DropsConnection,
 }
 
@@ -46,11 +56,12 @@ struct FakeServer {
     epoll: OwnedFd,
     peers: Vec<Option<Peer>>,
     by_uid: HashMap<Text, usize>,
+    /// The last seq of each (sender, recipient) pair.
     seqs: HashMap<(Text, Text), u64>,
     sends: i64,
 }
 
-/// Starts a server on a thread that lives as long as the process.
+/// Starts a fake server on a thread that runs until the process exits. Returns its address.
 pub fn start(fault: Fault) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
@@ -58,7 +69,7 @@ pub fn start(fault: Fault) -> SocketAddr {
     addr
 }
 
-/// Serves on `listener` for ever.
+/// Runs a fake server on `listener`. Never returns.
 pub fn serve(listener: TcpListener, fault: Fault) {
     listener.set_nonblocking(true).unwrap();
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
@@ -80,7 +91,7 @@ impl FakeServer {
                 }
             }
             for peer in self.peers.iter_mut().flatten().filter(|p| !p.out.is_empty()) {
-                // Tests stay far below what a socket buffers.
+                // The non-blocking write succeeds because tests send far less than the socket buffer holds.
                 let _ = peer.socket.write_all(&peer.out);
                 peer.out.clear();
             }

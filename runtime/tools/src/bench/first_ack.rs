@@ -1,4 +1,4 @@
-//! Workload first-ack: the first message of channels that never existed, one after the other.
+//! The `first-ack` workload: measures the SENDACK latency of the first message in new channels, one at a time.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,10 @@ use super::target::Target;
 
 const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends one message on the only connection of `net`; its SENDACK and when it came, or nothing within `most`.
+/// Sends `message` on the first connection of `net`. Returns the SENDACK and its arrival time, or `None` on timeout.
 ///
 /// # Errors
-/// The connection is lost.
+/// Fails if the message cannot be encoded, polling fails or the connection is lost.
 pub fn send_and_wait(
     net: &mut ConnPool,
     message: &OutgoingMessage<'_>,
@@ -40,10 +40,11 @@ pub fn send_and_wait(
     Ok(None)
 }
 
-/// One user writes to `count` strangers, waiting for each SENDACK.
+/// Sends one message from a single user to each of `count` new recipients, waiting for each SENDACK. `payload` is the
+/// payload size in bytes.
 ///
 /// # Errors
-/// The user cannot get in.
+/// Fails if the user cannot log in or the connection is lost.
 pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: usize) -> Result<Report, String> {
     let uid = format!("f{}s", messages.run_id());
     let mut net = target.log_in_all(&[uid])?;
@@ -79,7 +80,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: us
         }
     }
     report.set("channels", json!(count));
-    report.add_row("channels", format!("{count} new ones, one message each, one at a time (closed loop)"));
+    report.add_row("channels", format!("{count} new channels, one message each, one at a time (closed loop)"));
     report.add_row("first SENDACK", latency_row(&latency));
     let mut results = json!({ "first_ack": latency_json(&latency) });
     if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {

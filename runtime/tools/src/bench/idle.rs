@@ -1,4 +1,4 @@
-//! Workload `idle`: connections that do nothing but ping, and what each costs the server.
+//! The `idle` workload: measures the server's memory and CPU usage for connections that only send pings.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +11,14 @@ use super::report::{Report, mib};
 use super::server::kernel_socket_bytes;
 use super::target::Target;
 
-/// Opens `count` connections, leaves them alone for `rest`, pings each once and counts the answers.
+/// Opens `count` connections, leaves them idle for `idle_time`, and then checks that each one gets a PONG.
 ///
 /// # Errors
-/// Someone cannot get in, or the server's process is not known.
+/// Fails if a login fails, or if the server's process is unknown or has exited.
 pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: Duration) -> Result<Report, String> {
     let process =
         target.process.ok_or("idle measures the server's memory: add --server-pid PID (or use --self-host)")?;
-    let process_error = |e: std::io::Error| format!("the server's process is gone: {e}");
+    let process_error = |e: std::io::Error| format!("cannot read the server's process statistics: {e}");
     let run_id = messages.run_id();
     let uids: Vec<String> = (0..count).map(|i| format!("i{run_id}u{i:06}")).collect();
     let token = target.set_tokens(&uids)?;
@@ -63,27 +63,27 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
         report.add_violation(
             "no PONG",
             count as u64 - pongs,
-            format!("{pongs} of {count} connections answered, {lost} were lost"),
+            format!("{pongs} of {count} connections received a PONG, {lost} were lost"),
         );
         return Ok(report);
     }
-    report.add_row("connections", format!("{count}, all answered a ping after {} s of rest", idle_time.as_secs()));
+    report.add_row("connections", format!("{count}, all received a PONG after {} s idle", idle_time.as_secs()));
     report.add_row("server memory", format!("{:.1} MiB before, {:.1} MiB after", mib(before), mib(after)));
     report.add_row("per connection", format!("{user_bytes:.0} bytes in the server"));
     if let Some(kernel_bytes) = kernel_bytes {
         report.add_row(
             "",
             format!(
-                "about {kernel_bytes:.0} bytes in the kernel (growth of the whole machine, halved: both ends are here)"
+                "about {kernel_bytes:.0} bytes in the kernel (half of the host-wide growth, as both ends are local)"
             ),
         );
     }
     let rate = count as f64 / elapsed.as_secs_f64();
     report.add_row(
         "logins",
-        format!("{rate:.0}/s, {:.0} µs of the server's processor each", login_cpu * 1e6 / count as f64),
+        format!("{rate:.0}/s, {:.0} µs of server CPU time per login", login_cpu * 1e6 / count as f64),
     );
-    report.add_row("at rest", format!("{:.2} % of a processor", idle_cpu * 100.0 / idle_time.as_secs_f64().max(0.01)));
+    report.add_row("idle CPU", format!("{:.2} % of one CPU", idle_cpu * 100.0 / idle_time.as_secs_f64().max(0.01)));
     report.set(
         "results",
         json!({

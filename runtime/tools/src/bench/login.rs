@@ -1,4 +1,4 @@
-//! How users get in, and how long each waits for it.
+//! Connects and logs in the users of a run, and measures the login latency.
 
 use std::time::{Duration, Instant};
 
@@ -8,45 +8,50 @@ use super::net::{ConnPool, NetEventKind};
 use super::phase::{Latency, new_latency};
 use super::target::Target;
 
-/// Logins under way at a time before a run: few enough that a slow server is done with each within its own deadline.
+/// The maximum number of concurrent logins during setup. It is low enough for a slow server to finish each login within
+/// its own login timeout.
 const LOGINS_IN_FLIGHT_MAX: usize = 64;
-/// Logins begun before the sockets are looked at again.
+/// The maximum number of logins started between two polls of the sockets.
 const LOGIN_BURST_MAX: u32 = 256;
-/// Without any answer for so long, nobody gets in any more.
+/// Pending logins fail if the server sends nothing for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// When the next one connects.
+/// Controls when the next login starts.
 #[derive(Clone, Copy, Debug)]
 pub enum LoginLimit {
-    /// As soon as fewer than this wait for an answer (closed loop).
+    /// Keeps at most this many logins in flight (closed loop).
     InFlight(usize),
-    /// So many a second, whoever waits (open loop).
+    /// Starts this many logins per second, regardless of how many are in flight (open loop).
     Rate(f64),
 }
 
-/// Everyone who came.
+/// The connections and timings from logging in a list of users.
 pub struct LoginResult {
-    /// The connections, in the order of the logins, refused ones included; those that could not connect are not there.
+    /// The connections in login order. Rejected logins are included, but failed TCP connects are not.
     pub net: ConnPool,
-    /// From due (or, without a rate, from connecting) to CONNACK; µs.
+    /// The time until CONNACK for each successful login, in microseconds. It is measured from the scheduled start with
+    /// `LoginLimit::Rate`, otherwise from the start of the TCP connect.
     pub latency: Latency,
+    /// The total time for all logins.
     pub elapsed: Duration,
 }
 
 impl Target {
-    /// Connects everyone of `logins`, in order, and waits until all are in.
+    /// Opens a connection for each of `logins`, in order, and waits until all are logged in.
     ///
     /// # Errors
-    /// One of them cannot get in.
+    /// Fails on the first login that does not succeed.
     pub fn log_in(&self, logins: impl Iterator<Item = Login>) -> Result<ConnPool, String> {
         self.log_in_with_limit(logins, LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), &mut Err).map(|result| result.net)
     }
 
-    /// Connects everyone of `logins`, in order, at this pace. `failed` is told why one
-    /// did not, and may end it all.
+    /// Opens a connection for each of `logins`, in order, paced by `limit`.
+    ///
+    /// Calls `on_failure` with the reason for each failed login. It can abort the remaining logins by returning an
+    /// error.
     ///
     /// # Errors
-    /// What `failed` said, or nobody gets in any more.
+    /// Fails if `on_failure` returns an error, routing or polling fails, or the server has encryption disabled.
     pub fn log_in_with_limit(
         &self,
         logins: impl Iterator<Item = Login>,
@@ -60,7 +65,7 @@ impl Target {
         };
         let mut net = ConnPool::new().map_err(|e| format!("epoll: {e}"))?;
         let (mut logins, mut events, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), new_latency());
-        // By connection: since when it waits; nothing once it has an answer.
+        // The start time of each connection's login, or `None` once it has a response.
         let mut waiting: Vec<Option<Instant>> = Vec::new();
         let (start, mut attempts, mut in_flight, mut last_event_at) = (Instant::now(), 0_u32, 0, Instant::now());
         while logins.peek().is_some() || in_flight > 0 {
@@ -102,8 +107,8 @@ impl Target {
                         latency.saturating_record(elapsed.max(1));
                     }
                     (NetEventKind::Event(Event::Open { .. }), Some(_)) => {
-                        return Err("the server does not encrypt: figures would compare with nothing; \
-                                    switch encryption on"
+                        return Err("the server has encryption disabled, so the results would not be comparable; \
+                                    enable encryption"
                             .into());
                     }
                     (NetEventKind::Event(Event::Refused(reason)), Some(_)) => {
@@ -112,18 +117,18 @@ impl Target {
                     (NetEventKind::Lost(reason), _) => {
                         on_failure(format!("login {} of {}: {reason}", event.conn, net.count()))?
                     }
-                    // Who is in already is told what waited, while others still log in.
+                    // Users that are already logged in may receive messages while others are still logging in.
                     (NetEventKind::Event(Event::Recv(recv)), None) => {
                         net.recv_ack(event.conn, &recv).map_err(|e| e.to_string())?;
                     }
                     (NetEventKind::Event(_), None) => {}
                     (NetEventKind::Event(other), _) => {
-                        on_failure(format!("the server answered CONNECT with {other:?}"))?
+                        on_failure(format!("unexpected response to CONNECT: {other:?}"))?
                     }
                 }
             }
             if in_flight > 0 && last_event_at.elapsed() > RESPONSE_TIMEOUT && start.elapsed() > RESPONSE_TIMEOUT {
-                on_failure(format!("{in_flight} logins have no answer after {} s", RESPONSE_TIMEOUT.as_secs()))?;
+                on_failure(format!("{in_flight} logins got no response within {} s", RESPONSE_TIMEOUT.as_secs()))?;
                 break;
             }
         }

@@ -1,13 +1,13 @@
-//! The messages of a run: names that tell which message it is, and payloads that nothing can compress.
+//! Generates the `client_msg_no` and the incompressible payload of each benchmark message.
 
 use aes::Aes128;
 use aes::cipher::{BlockDecrypt, BlockEncrypt, KeyInit};
 use wukong_proto::Text;
 
-/// Makes the names and payloads of one run.
+/// Derives the `client_msg_no`s and payloads of one run from a random key.
 ///
-/// A name is shaped and sized like the UUIDs of real clients and looks as random, so that stored names compress as
-/// theirs do; with the key of the run it tells pair and number.
+/// A `client_msg_no` is the AES encryption of the run ID, channel index and message number, formatted as a UUID. It
+/// therefore compresses in storage like the UUIDs of real clients, but can be decoded to identify the message.
 #[derive(Clone)]
 pub struct MessageFactory {
     cipher: Aes128,
@@ -16,21 +16,21 @@ pub struct MessageFactory {
 }
 
 impl MessageFactory {
-    /// The messages of the run that `key` (16 random bytes) names.
+    /// Creates the factory for the run identified by `key`, which should be random.
     #[must_use]
     pub fn new(key: [u8; 16]) -> MessageFactory {
         let [a, b, c, d, rest @ ..] = key;
-        let seed = u64::from_be_bytes(*rest.first_chunk().expect("12 bytes are left"));
+        let seed = u64::from_be_bytes(*rest.first_chunk().expect("12 bytes remain after the run ID"));
         MessageFactory { cipher: Aes128::new(&key.into()), seed, run_id: u32::from_be_bytes([a, b, c, d]) }
     }
 
-    /// A short word that no other run has, for uids.
+    /// Returns the run's random ID as 8 hex digits. It makes uids and channel IDs unique across runs.
     #[must_use]
     pub fn run_id(&self) -> String {
         format!("{:08x}", self.run_id)
     }
 
-    /// The `client_msg_no` of message `no` of pair `pair`.
+    /// Returns the `client_msg_no` of message `no` in channel `channel_index`.
     #[must_use]
     pub fn client_msg_no(&self, channel_index: u32, no: u64) -> Text {
         let mut block = [0; 16];
@@ -47,10 +47,10 @@ impl MessageFactory {
             text.push(b"0123456789abcdef"[usize::from(byte >> 4)]);
             text.push(b"0123456789abcdef"[usize::from(byte & 15)]);
         }
-        String::from_utf8(text).expect("hexadecimal digits").into()
+        String::from_utf8(text).expect("hex digits are valid UTF-8").into()
     }
 
-    /// Pair and number of a name of this run.
+    /// Decodes a `client_msg_no` into (channel index, message number). Returns `None` if it is not from this run.
     #[must_use]
     pub fn parse_client_msg_no(&self, name: &[u8]) -> Option<(u32, u64)> {
         let mut block = [0_u8; 16];
@@ -65,7 +65,7 @@ impl MessageFactory {
         (digits.next().is_none() && run_id == self.run_id).then_some((channel_index, no))
     }
 
-    /// Writes the payload of message `no` of pair `pair` over all of `out`.
+    /// Fills `out` with the payload of message `no` in channel `channel_index`.
     pub fn fill_payload(&self, channel_index: u32, no: u64, out: &mut [u8]) {
         let mut state = mix(self.seed ^ u64::from(channel_index) << 40 ^ no);
         for chunk in out.chunks_mut(8) {
@@ -75,7 +75,7 @@ impl MessageFactory {
     }
 }
 
-/// The finaliser of splitmix64.
+/// The SplitMix64 finalizer.
 fn mix(mut z: u64) -> u64 {
     z = (z ^ z >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     z = (z ^ z >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);

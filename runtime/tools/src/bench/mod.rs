@@ -1,4 +1,7 @@
-//! `wukongim bench`: load on a server, and a judgement of it. docs/reference/benchmarks.md says what each figure means.
+//! `wukongim bench`: a load generator that measures a server and checks that it handles every message correctly.
+//!
+//! This module validates the arguments, optionally starts local servers, and runs the selected workload.
+//! docs/reference/benchmarks.md explains the results.
 
 mod args;
 mod channels;
@@ -48,10 +51,12 @@ use self_host::{LocalServer, StartOptions, pin_to_cpu, raise_fd_limit};
 use server::Process;
 use target::Target;
 
-/// Largest payload that every server accepts.
+/// The maximum `--payload` in bytes. Every compatible server accepts payloads of this size.
 const PAYLOAD_MAX: usize = 700 * 1024;
 
-/// Runs a workload and prints what it found. Code 0: figures; 1: the server did wrong; 2: no run took place.
+/// Runs a workload and prints the report.
+///
+/// The exit code is 0 on success, 1 if the run found a violation, and 2 if the run could not be performed.
 #[must_use]
 pub fn run(args: &Args) -> ExitCode {
     match try_run(args) {
@@ -71,12 +76,14 @@ fn try_run(args: &Args) -> Result<Report, String> {
     let fd_limit = raise_fd_limit();
     let connections = args.connections();
     if fd_limit < connections as u64 + 50 {
-        return Err(format!("{connections} connections need as many open files; {fd_limit} are allowed (ulimit -Hn)"));
+        return Err(format!(
+            "{connections} connections need more file descriptors than the limit of {fd_limit}; raise it (ulimit -Hn)"
+        ));
     }
-    // Sleeps end when they should: the schedule is finer than the kernel's usual slack of 50 µs.
+    // The send schedule needs more precise sleeps than the kernel's default timer slack of 50 µs allows.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
     let mut host_info = probe::host_info();
-    let round_trip = probe::measure_round_trip().map_err(|e| format!("loopback: {e}"))?;
+    let round_trip = probe::measure_round_trip().map_err(|e| format!("failed to measure the loopback latency: {e}"))?;
     host_info["loopback"] = round_trip.json();
     let pin_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
         (Some(cpu), ..) => Some(cpu),
@@ -95,7 +102,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
         let kind = probe::file_system(&parent);
         if kind == "tmpfs" || kind == "ramfs" {
             return Err(format!(
-                "{} is in memory, where a sync costs nothing: --data-dir on a real disk",
+                "{} is on an in-memory file system, where syncs are free; set --data-dir to a real disk",
                 parent.display()
             ));
         }
@@ -103,7 +110,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
         host_info["file_system"] = json!(kind);
         host_info["sync_4k"] = sync.json();
         eprintln!(
-            "this machine: sync of 4 KiB P50 {} P99 {} µs; loopback P50 {} µs",
+            "host: 4 KiB fdatasync P50 {} P99 {} µs; loopback round trip P50 {} µs",
             sync.p50, sync.p99, round_trip.p50
         );
         let options = StartOptions {
@@ -127,17 +134,17 @@ fn try_run(args: &Args) -> Result<Report, String> {
     let target = Target { webhook: receiver.clone(), ..build_target(args, &hosts)? };
     let result = run_workload(args, &target, hosts.last_mut(), pin_cpu);
     let mut report = result.map_err(|reason| {
-        hosts.iter().fold(reason, |reason, host| format!("{reason}\nThe server said:\n{}", host.log_tail()))
+        hosts.iter().fold(reason, |reason, host| format!("{reason}\nServer log:\n{}", host.log_tail()))
     })?;
     if let Some(receiver) = &receiver {
         receiver.report(&mut report);
     }
     if args.self_host {
-        stop_hosts(&mut hosts, &mut report, args);
+        stop_servers(&mut hosts, &mut report, args);
     }
     report.set("host", host_info);
     if cfg!(debug_assertions) {
-        report.add_note("a debug build: the figures and verdicts mean nothing");
+        report.add_note("this is a debug build: timings and target checks are not meaningful");
     }
     report.set("parameters", parameters(args, pin_cpu));
     report.tolerate_violations = args.tolerate;
@@ -145,7 +152,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
         write_json(path, &report)?;
     }
     if report.has_failed() && args.saturate {
-        report.add_note("the violation appeared while the highest rate was searched");
+        report.add_note("the violation occurred during the search for the highest rate");
     }
     Ok(report)
 }
@@ -153,7 +160,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
 fn check_args(args: &Args) -> Result<(), String> {
     let rate = args.rate();
     if !(rate.is_finite() && (0.01..=10_000_000.0).contains(&rate)) {
-        return Err(format!("--rate {rate}: expected 0.01 to 10,000,000 messages a second"));
+        return Err(format!("--rate {rate}: expected 0.01 to 10,000,000 messages per second"));
     }
     if args.pairs == 0 || args.conns == 0 || args.seconds == 0 || args.senders == 0 || args.repeat() == 0 {
         return Err("--pairs, --conns, --seconds, --senders and --repeat must be above 0".into());
@@ -165,27 +172,27 @@ fn check_args(args: &Args) -> Result<(), String> {
         return Err(format!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload));
     }
     if !(0.0..100.0).contains(&args.stalled) {
-        return Err(format!("--stalled {}: expected percent, 0 to below 100", args.stalled));
+        return Err(format!("--stalled {}: expected a percentage of at least 0 and below 100", args.stalled));
     }
     if args.messages() < args.channels() as u64
         && matches!(args.workload, Workload::OfflineSync | Workload::Restart | Workload::Search)
     {
-        return Err("--messages: each channel needs at least one".into());
+        return Err("--messages must be at least --channels, so that each channel has a message".into());
     }
     if args.workload == Workload::Restart && !args.self_host {
-        return Err("restart starts the server again: add --self-host".into());
+        return Err("the restart workload restarts the server: add --self-host".into());
     }
     if args.workload == Workload::Search && !args.self_host {
-        return Err("search empties the index of its server: add --self-host".into());
+        return Err("the search workload rebuilds the server's index: add --self-host".into());
     }
     if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
-        return Err("restart and search measure one node: leave --nodes out".into());
+        return Err("the restart and search workloads measure a single node: remove --nodes".into());
     }
     if args.nodes < 3 && args.workload == Workload::Failover {
-        return Err("failover kills a node of its own cluster: add --self-host --nodes 3".into());
+        return Err("the failover workload kills a node of a local cluster: add --self-host --nodes 3".into());
     }
     if args.store.is_some() && args.workload != Workload::Restart {
-        return Err("--store is for --workload restart".into());
+        return Err("--store requires --workload restart".into());
     }
     let creates_groups = matches!(
         args.workload,
@@ -196,7 +203,7 @@ fn check_args(args: &Args) -> Result<(), String> {
             | Workload::SlowReaders
     );
     let api_uses = [
-        (creates_groups, "this workload makes groups"),
+        (creates_groups, "this workload creates groups"),
         (args.verify, "--verify reads the channels back"),
         (args.token_auth, "--token-auth stores tokens"),
     ];
@@ -239,6 +246,7 @@ fn build_target(args: &Args, hosts: &[LocalServer]) -> Result<Target, String> {
     })
 }
 
+/// Returns the CPU to pin the server to. Only a single local server is pinned, and only if the generator is too.
 fn server_cpu(args: &Args, pin_cpu: Option<usize>) -> Option<usize> {
     pin_cpu.filter(|_| args.self_host && args.nodes == 1).map(|_| args.server_cpu)
 }
@@ -260,8 +268,8 @@ fn write_json(path: &Path, report: &Report) -> Result<(), String> {
     std::fs::write(path, text).map_err(|e| format!("--json {}: {e}", path.display()))
 }
 
-/// Stops our own server; what it did until the end belongs to the run. The figures of the disk are the mean of the nodes.
-fn stop_hosts(hosts: &mut [LocalServer], report: &mut Report, args: &Args) {
+/// Stops the local servers and reports their disk usage, averaged over the nodes. An unclean shutdown is a violation.
+fn stop_servers(hosts: &mut [LocalServer], report: &mut Report, args: &Args) {
     let nodes = hosts.len() as u64;
     let written =
         Process::from_pids(hosts.iter().map(LocalServer::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
@@ -271,12 +279,12 @@ fn stop_hosts(hosts: &mut [LocalServer], report: &mut Report, args: &Args) {
     let bytes = hosts.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0) {
-        // The process that wrote a store before a restart is gone with its count.
+        // After a restart, the write counter of the process that filled the store is no longer available.
         let written = written.filter(|_| args.workload != Workload::Restart);
         thresholds::check_disk(report, accepted, bytes, written, args.payload);
     }
     if args.keep || args.store.is_some() || report.has_failed() {
-        hosts.iter_mut().for_each(|host| eprintln!("data and log of the server: {}", host.keep().display()));
+        hosts.iter_mut().for_each(|host| eprintln!("server data and log kept in {}", host.keep().display()));
     }
 }
 

@@ -1,4 +1,5 @@
-//! Many client connections driven by one thread: epoll, non-blocking sockets, one write per connection and turn.
+//! Drives many client connections from one thread, using epoll and non-blocking sockets. Frames are queued and then
+//! written with one write per connection and flush.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,30 +18,31 @@ use wukong_client::wire::{Transport, Wire, WireError};
 use wukong_client::{Event, Login, OutgoingMessage};
 use wukong_proto::{EncodeError, Recv};
 
-/// Every connection is pinged once in this time, spread evenly; servers drop connections that are silent for minutes.
+/// How often each connection is pinged, because servers close connections that are idle for minutes. The pings are
+/// spread evenly over the interval.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Sockets looked at before the caller may send again.
+/// The maximum number of ready sockets handled per poll, so that the caller can keep to its send schedule.
 const READY_EVENTS_MAX: usize = 128;
 
-/// Which connection, in the order of opening.
+/// The index of a connection in its `ConnPool`, in the order of opening.
 pub type ConnIndex = usize;
 
-/// What happened on a connection.
+/// The kind of a `NetEvent`.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "short-lived, and nearly all are the large one")]
+#[allow(clippy::large_enum_variant, reason = "events are short-lived, and nearly all use the large variant")]
 pub enum NetEventKind {
-    /// The session says so.
+    /// A protocol event from the client session.
     Event(Event),
-    /// The connection is gone, and why.
+    /// The connection was closed or failed for this reason.
     Lost(String),
 }
 
-/// Something that happened.
+/// An event on one connection of a `ConnPool`.
 #[derive(Debug)]
 pub struct NetEvent {
     pub conn: ConnIndex,
-    /// When its bytes were read.
+    /// The time at which the event was read from the socket.
     pub at: Instant,
     pub kind: NetEventKind,
 }
@@ -48,30 +50,35 @@ pub struct NetEvent {
 struct Conn {
     socket: TcpStream,
     wire: Wire,
+    /// If `true`, the connection is in `ConnPool::dirty`.
     dirty: bool,
+    /// If `true`, the socket buffer is full and the socket is registered for `EPOLLOUT`.
     write_blocked: bool,
     lost: bool,
 }
 
-/// The connections.
+/// A set of client connections that share one epoll instance.
 pub struct ConnPool {
     epoll: OwnedFd,
     conns: Vec<Conn>,
+    /// The connections that have output to write in the next flush.
     dirty: Vec<ConnIndex>,
     ready: Vec<epoll::Event>,
+    /// The read buffer, shared by all connections.
     chunk: Box<[u8]>,
     pings_start: Instant,
     pings_sent: u64,
-    /// Bytes read and written, for the report.
+    /// Total bytes read from all connections.
     pub bytes_in: u64,
+    /// Total bytes written to all connections.
     pub bytes_out: u64,
 }
 
 impl ConnPool {
-    /// No connections yet.
+    /// Creates an empty pool.
     ///
     /// # Errors
-    /// The operating system gives no epoll descriptor.
+    /// Fails if the epoll instance cannot be created.
     pub fn new() -> io::Result<ConnPool> {
         Ok(ConnPool {
             epoll: epoll::create(CreateFlags::CLOEXEC)?,
@@ -86,16 +93,16 @@ impl ConnPool {
         })
     }
 
-    /// How many connections were opened, lost ones included.
+    /// Returns the number of connections opened, including lost ones.
     #[must_use]
     pub fn count(&self) -> usize {
         self.conns.len()
     }
 
-    /// Connects and sends CONNECT; the answer arrives as an event. `source` is the local address to come from.
+    /// Connects to `to` and queues a CONNECT. The response arrives as an event. `source` is the local address to bind.
     ///
     /// # Errors
-    /// The server cannot be reached, or the login does not fit the wire.
+    /// Fails if the server is unreachable or the login cannot be encoded.
     pub fn open(
         &mut self,
         to: SocketAddr,
@@ -122,23 +129,23 @@ impl ConnPool {
         Ok(index)
     }
 
-    /// Queues a SEND; [`flush`](Net::flush) writes it.
+    /// Queues a SEND for the next [`flush`](Self::flush).
     ///
     /// # Errors
-    /// The message does not fit the wire.
+    /// Fails if the message cannot be encoded.
     pub fn send(&mut self, index: ConnIndex, message: &OutgoingMessage<'_>) -> Result<(), EncodeError> {
         self.mark_dirty(index).send(message)
     }
 
-    /// Queues a RECVACK; [`flush`](Net::flush) writes it.
+    /// Queues a RECVACK for the next [`flush`](Self::flush).
     ///
     /// # Errors
-    /// The sequence number does not fit the wire.
+    /// Fails if the seq cannot be encoded.
     pub fn recv_ack(&mut self, index: ConnIndex, recv: &Recv) -> Result<(), EncodeError> {
         self.mark_dirty(index).recv_ack(recv)
     }
 
-    /// A connection that has something to write with the next flush.
+    /// Schedules a connection for the next flush, and returns its `Wire` to queue frames on.
     fn mark_dirty(&mut self, index: ConnIndex) -> &mut Wire {
         let conn = &mut self.conns[index];
         if !conn.dirty {
@@ -148,7 +155,7 @@ impl ConnPool {
         &mut conn.wire
     }
 
-    /// Writes what was queued, as far as the sockets take it; the rest goes out from [`poll`](Net::poll).
+    /// Writes the queued frames and any due pings. If a socket is full, [`poll`](Self::poll) writes the rest later.
     pub fn flush(&mut self) {
         self.send_due_pings();
         let mut dirty = std::mem::take(&mut self.dirty);
@@ -159,14 +166,14 @@ impl ConnPool {
         self.dirty = dirty;
     }
 
-    /// Waits at most `timeout` for something to happen, and appends it to `happened`.
+    /// Waits up to `timeout` for socket activity, and appends the resulting events to `events`.
     ///
     /// # Errors
-    /// The wait itself failed.
+    /// Fails if `epoll_wait` or `poll` fails.
     pub fn poll(&mut self, timeout: Duration, events: &mut Vec<NetEvent>) -> io::Result<()> {
         self.collect_ready()?;
         if self.ready.is_empty() && !timeout.is_zero() {
-            // epoll rounds its timeout up to milliseconds, which the schedule would show.
+            // Wait with `poll`, because epoll rounds its timeout up to milliseconds, which would delay sends.
             let timeout = Timespec { tv_sec: timeout.as_secs().cast_signed(), tv_nsec: timeout.subsec_nanos().into() };
             let mut fds = [PollFd::new(&self.epoll, PollFlags::IN)];
             match rustix::event::poll(&mut fds, Some(&timeout)) {
@@ -187,7 +194,7 @@ impl ConnPool {
         Ok(())
     }
 
-    /// What is ready now.
+    /// Fills `ready` with the sockets that are ready now, without blocking.
     fn collect_ready(&mut self) -> io::Result<()> {
         self.ready.clear();
         let now = Timespec::default();
@@ -212,7 +219,7 @@ impl ConnPool {
                 .map(|error| error.to_string())
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => None,
-            Err(e) => Some(format!("the connection broke: {e}")),
+            Err(e) => Some(format!("read failed: {e}")),
         };
         if let Some(reason) = lost {
             conn.lost = true;
@@ -240,7 +247,7 @@ impl ConnPool {
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                // The read side tells why.
+                // The next read reports the error.
                 Err(_) => out.clear(),
             }
         }
@@ -252,15 +259,15 @@ impl ConnPool {
         }
     }
 
-    /// Reads no more from a connection, whose window closes soon: what a client does that has gone to sleep.
+    /// Stops reading from a connection to simulate a suspended client. Its TCP receive window soon fills up.
     pub fn stall(&mut self, index: ConnIndex) {
         let conn = &mut self.conns[index];
         let _ = epoll::delete(&self.epoll, &conn.socket);
-        // What the kernel would hold for us is not the server's burden.
+        // Shrink the receive buffer, so that the backlog builds up in the server and not in this socket.
         let _ = socket2::SockRef::from(&conn.socket).set_recv_buffer_size(4096);
     }
 
-    /// Whether the server has closed a connection that was stalled; throws away what it sent before.
+    /// Returns `true` if the server has closed a stalled connection. Discards any unread data.
     pub fn is_closed(&mut self, index: ConnIndex) -> bool {
         loop {
             match self.conns[index].socket.read(&mut self.chunk) {
@@ -277,7 +284,7 @@ impl ConnPool {
         if count == 0 || elapsed < PING_INTERVAL {
             return;
         }
-        // The first round begins a minute after the start; after it, everyone once a minute.
+        // Pings start one interval after the pool is created. Each connection is then pinged once per interval.
         let due = ((elapsed - PING_INTERVAL).as_secs_f64() / PING_INTERVAL.as_secs_f64() * count as f64) as u64;
         while self.pings_sent < due {
             let index = (self.pings_sent % count) as usize;
@@ -286,7 +293,7 @@ impl ConnPool {
         }
     }
 
-    /// Pings every connection; [`flush`](Net::flush) writes.
+    /// Queues a PING on every open connection for the next [`flush`](Self::flush).
     pub fn ping_all(&mut self) {
         for index in 0..self.conns.len() {
             self.ping_one(index);
@@ -300,7 +307,7 @@ impl ConnPool {
     }
 }
 
-/// Hands received bytes to the connection and its events to `push`.
+/// Feeds `bytes` to `wire` and calls `on_event` for each decoded event.
 fn decode_events(wire: &mut Wire, bytes: &[u8], mut on_event: impl FnMut(Event)) -> Result<(), WireError> {
     wire.feed(bytes);
     while let Some(event) = wire.poll()? {

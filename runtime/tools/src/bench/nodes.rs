@@ -1,4 +1,4 @@
-//! `--nodes`: a cluster of our own. Where its clients connect, and what a message costs between its nodes.
+//! Support for a local cluster (`--nodes`): assigns clients to nodes and reports the inter-node cost per message.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -12,13 +12,13 @@ use super::args::Args;
 use super::report::Report;
 use super::self_host::LocalServer;
 
-/// The most nodes that a cluster is founded with.
+/// The maximum number of nodes that a cluster can be bootstrapped with.
 pub const NODES_MAX: usize = 7;
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const UIDS_PER_CALL: usize = 1000;
 
-/// What is told for each message, and the counter behind it.
+/// The costs reported per message, as (name in the report, Prometheus counter).
 const COST_COUNTERS: [(&str, &str); 5] = [
     ("fsyncs", "wukongim_storage_syncs_total"),
     ("peer_frames", "wukongim_peer_frames_out_total"),
@@ -27,30 +27,31 @@ const COST_COUNTERS: [(&str, &str); 5] = [
     ("remote_pushes", "wukongim_pushes_remote_total"),
 ];
 
-/// To which node a client connects.
+/// How clients are distributed over the nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ClientDistribution {
-    /// The one that /route names for its user
+    /// Connect each user to the node that /route returns
     Route,
-    /// Each in turn, as behind a load balancer
+    /// Connect users round-robin, as a load balancer would
     Even,
 }
 
-/// See the module.
+/// The addresses of the nodes of a local cluster, and the policy for distributing clients over them.
 #[derive(Clone, Debug)]
 pub struct Nodes {
-    /// The API of each.
+    /// The HTTP API address of each node.
     pub http: Vec<String>,
-    /// Of each: the address by which a route names it, and where the clients of this run connect.
+    /// For each node, its `tcp_addr` in route responses and the TCP or WebSocket address that clients connect to.
     addrs: Vec<(String, SocketAddr)>,
     spread: ClientDistribution,
 }
 
 impl Nodes {
-    /// Waits until each node leads its share of the slots: one that moved later would disturb the run, and make routes old.
+    /// Waits until the cluster is healthy and slot leadership is evenly distributed. A later leadership transfer would
+    /// disturb the measurement and make routes stale.
     ///
     /// # Errors
-    /// That does not come about.
+    /// Fails if the cluster status cannot be read, or if the cluster is not balanced within `BALANCE_TIMEOUT`.
     pub fn wait_until_balanced(hosts: &[LocalServer], args: &Args) -> Result<Nodes, String> {
         let http: Vec<String> = hosts.iter().map(|host| host.http.to_string()).collect();
         let (api, deadline) =
@@ -66,16 +67,19 @@ impl Nodes {
                 return Ok(Nodes { http, addrs: addrs.collect(), spread: args.spread });
             }
             if Instant::now() > deadline {
-                return Err(format!("the nodes do not share the slots after {BALANCE_TIMEOUT:?}: {}", status["nodes"]));
+                return Err(format!(
+                    "the cluster is not healthy and balanced after {BALANCE_TIMEOUT:?}: {}",
+                    status["nodes"]
+                ));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Where each of `logins` connects.
+    /// Returns the address to connect to for each of `logins`.
     ///
     /// # Errors
-    /// The API fails, or names none of our nodes.
+    /// Fails if the route request fails or returns an unknown node.
     pub fn assign_addrs(&self, api: &Api, logins: &[Login]) -> Result<Vec<SocketAddr>, String> {
         if self.spread == ClientDistribution::Even {
             return Ok(self.addrs.iter().map(|(_, addr)| *addr).cycle().take(logins.len()).collect());
@@ -83,7 +87,7 @@ impl Nodes {
         self.route(api, &logins.iter().map(|login| login.uid.as_str()).collect::<Vec<_>>())
     }
 
-    /// The nodes that stay when the one with this address for clients is gone. Clients go to each in turn.
+    /// Returns all nodes except the one with the client address `excluded`, with round-robin client distribution.
     #[must_use]
     pub fn without(&self, excluded: SocketAddr) -> Nodes {
         let all = self.http.iter().cloned().zip(self.addrs.iter().cloned());
@@ -91,10 +95,10 @@ impl Nodes {
         Nodes { http, addrs, spread: ClientDistribution::Even }
     }
 
-    /// Where each of these users is sent: to the node that leads their slot.
+    /// Returns, for each of `uids`, the client address of the node that leads the user's slot.
     ///
     /// # Errors
-    /// The API fails, or names none of our nodes.
+    /// Fails if the route request fails or returns an unknown node.
     pub fn route(&self, api: &Api, uids: &[&str]) -> Result<Vec<SocketAddr>, String> {
         let mut routes = HashMap::new();
         for chunk in uids.chunks(UIDS_PER_CALL) {
@@ -105,18 +109,20 @@ impl Nodes {
             }
         }
         uids.iter()
-            .map(|uid| routes.get(*uid).copied().ok_or_else(|| format!("the route of {uid} names none of our nodes")))
+            .map(|uid| {
+                routes.get(*uid).copied().ok_or_else(|| format!("POST /route/batch returned no known node for {uid}"))
+            })
             .collect()
     }
 
-    /// Adds lines on what all nodes counted while they acknowledged so many messages; returns the same as JSON.
+    /// Adds rows with the cluster-wide counter `deltas` divided by `messages`. Returns the same data as JSON.
     pub fn report(&self, report: &mut Report, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
         let costs =
             COST_COUNTERS.map(|(name, counter)| (name, deltas.get(counter).unwrap_or(&0.0) / messages.max(1) as f64));
         let (nodes, spread) = (self.http.len(), format!("{:?}", self.spread).to_lowercase());
         report.add_row(
             "cluster",
-            format!("{nodes} nodes, --spread {spread}; processor, memory and counters are of all, the disk is of one"),
+            format!("{nodes} nodes, --spread {spread}; CPU, memory and counters are totals, disk usage is per node"),
         );
         report.add_row(
             "per message",
@@ -126,6 +132,7 @@ impl Nodes {
     }
 }
 
+/// Returns the elements of a JSON array, or an empty slice for any other value.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }

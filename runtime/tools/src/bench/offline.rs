@@ -1,4 +1,4 @@
-//! Workload `offline-sync`: what a user finds who was away while many wrote to them.
+//! The `offline-sync` workload: measures how fast a user who was offline can sync conversations and read messages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use super::target::Target;
 use super::verify::{ExpectedChannel, verify};
 use super::{plan, thresholds};
 
-/// Writes to a user who is away, then asks for their conversations again and again, and reads every message once.
+/// Sends messages to an offline user, syncs the user's conversations `--repeat` times, and reads every message once.
 ///
 /// # Errors
-/// No run took place.
+/// Fails if a login or an API request fails, or if the messages cannot be sent.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report, String> {
     let (reader, conversations) = (format!("o{}reader", messages.run_id()), args.channels());
     let plan = plan::offline_sync(target, &messages.run_id(), &reader, conversations)?;
@@ -65,11 +65,11 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
         format!("{} calls, {bytes} bytes each; the first took {:.2} ms", args.repeat(), first_call.as_secs_f64() * 1e3),
     );
     if let Some(cpu) = sync_cpu {
-        report.add_row("", format!("{:.2} ms of the server's processor each", cpu * 1e3 / args.repeat() as f64));
+        report.add_row("", format!("{:.2} ms of server CPU time per call", cpu * 1e3 / args.repeat() as f64));
     }
     report.add_row(
         "paging",
-        format!("{message_count} messages in {paging_secs:.2} s, one channel after the other, each checked"),
+        format!("{message_count} messages read and checked in {paging_secs:.2} s, one channel at a time"),
     );
     let mut results = json!({
         "sync": latency_json(&sync_latency), "first_sync_us": first_call.as_micros() as u64, "sync_bytes": bytes,
@@ -85,7 +85,8 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     Ok(report)
 }
 
-/// Every conversation is there once, with all of its messages unread and the last of them shown.
+/// Checks that `list` contains each expected conversation exactly once, with all of its messages unread and its last
+/// message in `recents`.
 fn check_conversations(
     list: &Value,
     messages: &MessageFactory,
@@ -93,7 +94,7 @@ fn check_conversations(
     violations: &mut Violations,
 ) {
     let Some(list) = list.as_array() else {
-        violations.add("sync: no list", || "the answer to /conversation/sync is no array".to_owned());
+        violations.add("sync: no list", || "the response to /conversation/sync is not an array".to_owned());
         return;
     };
     let mut missing: BTreeMap<(&str, u64), &ExpectedChannel> =
@@ -115,7 +116,8 @@ fn check_conversations(
             .iter()
             .map(|row| messages.parse_client_msg_no(row["client_msg_no"].as_str().unwrap_or("").as_bytes()));
         if !returned.eq([Some(expected.last_message())]) {
-            violations.add("sync: recents", || format!("{key:?}: not the last message of {count}: {recents:?}"));
+            violations
+                .add("sync: recents", || format!("{key:?}: expected the last of {count} messages, got {recents:?}"));
         }
     }
     for key in missing.keys() {

@@ -1,52 +1,62 @@
-//! What a stretch of constant rate showed.
+//! Statistics of a phase: a warm-up followed by a measurement window, both at the same constant send rate.
 
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use wukong_proto::ReasonCode;
 
-/// A histogram of microseconds.
+/// A latency histogram in microseconds.
 pub type Latency = Histogram<u64>;
 
-/// An empty one: 1 µs to 10 minutes, 3 digits.
+/// Creates an empty histogram that covers 1 µs to 10 minutes with 3 significant digits.
 #[must_use]
 pub fn new_latency() -> Latency {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("valid bounds")
 }
 
-/// What one phase of constant rate showed. Counts and latencies are those of messages due in the measured window.
+/// The measurements of one phase.
+///
+/// Unless a field says otherwise, it covers the messages whose scheduled send time is in the measurement window.
 #[derive(Clone, Debug)]
 pub struct PhaseStats {
-    /// Messages due per second.
+    /// The scheduled send rate, in messages per second.
     pub rate: f64,
-    /// Length of the window in seconds.
+    /// The length of the measurement window, in seconds.
     pub seconds: f64,
+    /// Messages sent.
     pub sent: u64,
-    /// Deliveries owed for them: one for each message and receiver.
+    /// Deliveries expected: one per message and receiver.
     pub deliveries_expected: u64,
-    /// Acks and deliveries that arrived within the window.
+    /// Successful SENDACKs that arrived within the window, regardless of when the message was scheduled.
     pub acked_in_window: u64,
+    /// Deliveries that arrived within the window, regardless of when the message was scheduled.
     pub delivered_in_window: u64,
+    /// Messages that the server accepted.
     pub accepted: u64,
+    /// Deliveries received, excluding retransmissions.
     pub delivered: u64,
+    /// Rejected messages by reason code, including those in the warm-up.
     pub refused: BTreeMap<ReasonCode, u64>,
-    /// Deliveries that were marked as repeated.
+    /// Retransmitted deliveries (DUP flag), including those in the warm-up.
     pub retries: u64,
-    /// From due to SENDACK, from due to RECV, from due to the RECV of the last receiver, and from due to leaving this
-    /// program; µs.
+    /// Time from the scheduled send to the SENDACK.
     pub ack: Latency,
+    /// Time from the scheduled send to the RECV, with one sample per receiver.
     pub recv: Latency,
+    /// Time from the scheduled send to the RECV at the last receiver.
     pub last_recv: Latency,
+    /// Time from the scheduled send to the actual send. This delay is caused by the generator.
     pub send_lag: Latency,
-    /// Processor seconds used within the window.
+    /// CPU seconds that the server used within the window. `None` if they could not be measured.
     pub server_cpu: Option<f64>,
+    /// CPU seconds that the generator used within the window.
     pub generator_cpu: f64,
-    /// Why it was ended early.
+    /// The reason why the phase was aborted, or `None` if it completed.
     pub abort_reason: Option<String>,
 }
 
 impl PhaseStats {
-    /// Nothing seen yet.
+    /// Creates empty statistics for a phase with `rate` messages per second and a window of `seconds`.
     #[must_use]
     pub fn new(rate: f64, seconds: f64) -> PhaseStats {
         PhaseStats {
@@ -70,29 +80,36 @@ impl PhaseStats {
         }
     }
 
-    /// Share of a processor that this program used.
+    /// Returns the generator's CPU usage within the window, where 1.0 is one full CPU.
     #[must_use]
     pub fn generator_cpu_share(&self) -> f64 {
         self.generator_cpu / self.seconds
     }
 
-    /// Receivers of each message, on average.
+    /// Returns the average number of receivers per message.
     #[must_use]
     pub fn fan_out(&self) -> f64 {
         self.deliveries_expected as f64 / self.sent.max(1) as f64
     }
 }
 
-/// The state once a second, for the progress line.
+/// The progress of a phase, reported once per second.
 #[derive(Clone, Copy, Debug)]
 pub struct ProgressTick {
+    /// Seconds since the start of the phase.
     pub second: u64,
     pub warming_up: bool,
+    /// Messages sent since the start of the phase.
     pub sent: u64,
+    /// Messages accepted since the start of the phase.
     pub acked: u64,
+    /// Deliveries since the start of the phase.
     pub delivered: u64,
+    /// Messages that are waiting for a SENDACK.
     pub unacked: u64,
+    /// Expected deliveries that have not arrived yet.
     pub undelivered: u64,
+    /// Messages sent per second since the previous tick.
     pub rate: f64,
     pub ack_p99_us: u64,
     pub recv_p99_us: u64,

@@ -1,4 +1,5 @@
-//! Who writes to whom in the workloads that keep a rate.
+//! Builds the `Plan` of each message workload: its users, its channels, and the senders and receivers of each channel.
+//! Groups are created on the server through the HTTP API.
 
 use wukong_proto::Text;
 
@@ -7,30 +8,30 @@ use super::target::Target;
 
 const PERSON: u8 = 1;
 const GROUP: u8 = 2;
-/// A type of channel to which anybody may write, member or not: its receivers are exactly its members.
+/// The info channel type. Non-members may send to it, so the senders do not have to receive its messages.
 const INFO: u8 = 6;
 
-/// A channel of a run: connections that write to it by turns, and others that receive and never write.
+/// A channel of a run. Its senders send in round-robin order, and its receivers never send.
 #[derive(Clone, Debug)]
 pub struct ChannelSpec {
-    /// What a SEND names: the uid of the receiver, or the id of the group.
+    /// The `channel_id` in a SEND: the recipient's uid, or the group ID.
     pub send_channel_id: Text,
-    /// What a RECV names.
+    /// The `channel_id` in a RECV: the sender's uid, or the group ID.
     pub recv_channel_id: Text,
-    /// The channel type.
+    /// The channel type on the wire: `PERSON`, `GROUP` or `INFO`.
     pub channel_type: u8,
+    /// The connections that send to the channel.
     pub senders: Vec<ConnIndex>,
-    /// No connection receives from two channels.
+    /// The connections that receive from the channel. A connection receives from at most one channel.
     pub receivers: Vec<ConnIndex>,
-    /// Who may read the channel back.
+    /// The uid used to read the channel's messages back through the HTTP API.
     pub reader: Text,
 }
 
-/// All connections and channels of a run. A connection that writes to several channels is the only one that writes to
-/// each of them.
+/// All connections and channels of a run. A connection that sends to several channels must be the only sender in each.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// The user of each connection.
+    /// The uid of each connection, indexed by `ConnIndex`.
     pub uids: Vec<String>,
     pub channels: Vec<ChannelSpec>,
 }
@@ -60,7 +61,7 @@ impl ChannelSpec {
     }
 }
 
-/// `pairs`: connection 2i writes to connection 2i + 1.
+/// Plans the `pairs` workload: connection `2i` sends to connection `2i + 1`.
 #[must_use]
 pub fn pairs(run_id: &str, count: usize) -> Plan {
     let uids: Vec<String> =
@@ -70,10 +71,10 @@ pub fn pairs(run_id: &str, count: usize) -> Plan {
     Plan { uids, channels }
 }
 
-/// `hot-channel`: `senders` who are no members write to one channel with `receivers` members.
+/// Plans the `hot-channel` workload: `senders` non-members send to one channel that has `receivers` members.
 ///
 /// # Errors
-/// The API is not there, or refuses.
+/// Fails if the channel cannot be created through the HTTP API.
 pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usize) -> Result<Plan, String> {
     let uid = |i: usize| format!("h{run_id}{}{i:05}", if i < senders { 's' } else { 'r' });
     let uids: Vec<String> = (0..senders + receivers).map(uid).collect();
@@ -85,11 +86,13 @@ pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usi
     Ok(Plan { uids, channels: vec![spec] })
 }
 
-/// `many-channels`: `groups` of `members` each; of each group one member is connected and receives, another one writes (the same
-/// `senders` users for all groups, by turns), and the rest are away.
+/// Plans the `many-channels` workload: `groups` groups with `members` members each.
+///
+/// In each group, one connected member receives, one sends, and the others are offline. The sending members are
+/// assigned round-robin from a pool of `senders` users.
 ///
 /// # Errors
-/// The API is not there, or refuses.
+/// Fails if the groups cannot be created through the HTTP API.
 pub fn many_channels(
     target: &Target,
     run_id: &str,
@@ -118,10 +121,10 @@ pub fn many_channels(
     Ok(Plan { uids, channels })
 }
 
-/// `fan-out`: connection 0 writes to a group in which `receivers` others are connected.
+/// Plans the `fan-out` workload: connection 0 sends to a group with `receivers` other members, all connected.
 ///
 /// # Errors
-/// The API is not there, or refuses.
+/// Fails if the group cannot be created through the HTTP API.
 pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan, String> {
     let uids: Vec<String> = (0..=receivers).map(|i| format!("f{run_id}u{i:06}")).collect();
     let id = format!("f{run_id}g");
@@ -130,11 +133,11 @@ pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan, 
     Ok(Plan { uids, channels: vec![spec] })
 }
 
-/// `offline-sync`: half of the conversations of `reader`, who is away, are with persons, half are groups; each of half as many
-/// others writes to one of each.
+/// Plans the `offline-sync` workload: the offline user `reader` has `conversations` conversations, half of them person
+/// channels and half groups. Each sender sends to one person channel and one group.
 ///
 /// # Errors
-/// The API is not there, or refuses.
+/// Fails if the groups cannot be created through the HTTP API.
 pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: usize) -> Result<Plan, String> {
     let uids: Vec<String> = (0..conversations.div_ceil(2)).map(|i| format!("o{run_id}u{i:05}")).collect();
     let ids: Vec<String> = (0..conversations / 2).map(|g| format!("o{run_id}g{g:05}")).collect();
@@ -143,7 +146,7 @@ pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: 
     let new_groups: Vec<(String, u8, Vec<&str>)> =
         members.iter().map(|(id, pair)| (id.clone(), GROUP, pair.iter().map(String::as_str).collect())).collect();
     target.create_groups(&new_groups)?;
-    // A writer's rooms come in ascending order: first all persons, then all groups.
+    // List all person channels before all groups. Each sender then alternates between its two channels.
     let person = |(i, uid): (usize, &String)| ChannelSpec {
         reader: reader.into(),
         ..ChannelSpec::pair([uid, reader], i, Vec::new())
@@ -153,7 +156,7 @@ pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: 
     Ok(Plan { uids, channels })
 }
 
-/// `restart`: `count` users write to one person each, who is away.
+/// Plans the `restart` workload: each of `count` users sends to a different offline user.
 #[must_use]
 pub fn offline_pairs(run_id: &str, count: usize) -> Plan {
     let uids: Vec<String> = (0..count).map(|i| format!("l{run_id}a{i:05}")).collect();

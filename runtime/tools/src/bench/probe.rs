@@ -1,4 +1,4 @@
-//! The machine under the figures: what it is, what a sync and a round trip cost on it right now.
+//! Describes the benchmark host, and measures its current disk sync and loopback latencies to put results in context.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-/// Microseconds at the median and the 99th percentile.
+/// The median and 99th percentile of a latency, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Percentiles {
     pub p50: u64,
@@ -22,17 +22,17 @@ impl Percentiles {
         Percentiles { p50: at(0.5), p99: at(0.99) }
     }
 
-    /// As JSON.
+    /// Returns the percentiles as a JSON object with the keys `p50_us` and `p99_us`.
     #[must_use]
     pub fn json(self) -> Value {
         json!({ "p50_us": self.p50, "p99_us": self.p99 })
     }
 }
 
-/// fdatasync after appending 4 KiB to a file in `dir`: 1,000 times, or for two seconds.
+/// Measures the latency of `fdatasync` after appending 4 KiB to a file in `dir`. Stops after 1,000 samples or 2 s.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written or removed.
 pub fn measure_sync(dir: &Path) -> io::Result<Percentiles> {
     let path = dir.join("sync-probe");
     let mut file = File::create(&path)?;
@@ -47,10 +47,10 @@ pub fn measure_sync(dir: &Path) -> io::Result<Percentiles> {
     Ok(Percentiles::from_samples(samples))
 }
 
-/// A round trip of 256 bytes between two threads over loopback.
+/// Measures the round-trip time of 256 bytes between two threads over loopback TCP.
 ///
 /// # Errors
-/// There is no loopback.
+/// Fails if the loopback connection fails.
 pub fn measure_round_trip() -> io::Result<Percentiles> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut client = TcpStream::connect(listener.local_addr()?)?;
@@ -73,7 +73,7 @@ pub fn measure_round_trip() -> io::Result<Percentiles> {
     Ok(Percentiles::from_samples(samples))
 }
 
-/// Processor, kernel, and how busy the machine was with other work.
+/// Returns the host's CPU model and count, kernel version and load average, and details of this build, as JSON.
 #[must_use]
 pub fn host_info() -> Value {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -90,7 +90,7 @@ pub fn host_info() -> Value {
     })
 }
 
-/// The kind of file system that holds `dir`.
+/// Returns the type of the file system that contains `dir` (such as `ext4`), or `?` if it is unknown.
 #[must_use]
 pub fn file_system(dir: &Path) -> String {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());

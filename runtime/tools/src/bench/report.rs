@@ -1,4 +1,5 @@
-//! What a run found, for people and as JSON. A run with a flaw has no figures.
+//! The report of a run, as text and as JSON. If the run found a violation, the performance results are omitted unless
+//! `--tolerate` is set.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +10,35 @@ use super::check::Violations;
 use super::phase::PhaseStats;
 use super::server::Process;
 
-/// Above this share of a processor the generator itself may be what is measured.
+/// The generator's CPU usage (1.0 is one CPU) above which the generator, not the server, may be the bottleneck.
 pub const GENERATOR_CPU_SHARE_MAX: f64 = 0.8;
 
 /// The text report shows the server's counters whose names contain one of these. The JSON report has all counters.
 const SHOWN_COUNTERS: [&str; 7] = ["_sync", "append", "wake", "persist", "socket", "_msgs_", "load"];
 
-/// What a figure is compared with.
+/// The bound that a result must satisfy to meet a performance target.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Threshold {
     AtMost(f64),
     AtLeast(f64),
 }
 
-/// The outcome of a run.
+/// The results, notes and violations of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     json: Map<String, Value>,
+    /// The rows of the text report, as (label, text).
     rows: Vec<(String, String)>,
     notes: Vec<String>,
+    /// The number of violations of each kind.
     violations: BTreeMap<String, u64>,
     examples: Vec<String>,
-    /// Figures are told beside violations.
+    /// If `true`, results are shown even if there are violations.
     pub tolerate_violations: bool,
 }
 
 impl Report {
-    /// The report of `workload`, still empty.
+    /// Creates an empty report for `workload`.
     #[must_use]
     pub fn new(workload: &str) -> Report {
         let mut report = Report::default();
@@ -43,29 +46,29 @@ impl Report {
         report
     }
 
-    /// Sets a member of the JSON form.
+    /// Sets a top-level field of the JSON report.
     pub fn set(&mut self, name: &str, value: Value) {
         self.json.insert(name.to_owned(), value);
     }
 
-    /// Adds a line of the human form.
+    /// Adds a row to the text report. An empty `label` continues the previous row.
     pub fn add_row(&mut self, label: &str, text: impl Into<String>) {
         self.rows.push((label.to_owned(), text.into()));
     }
 
-    /// Adds a remark that whoever quotes the figures should quote too.
+    /// Adds a caveat that should be quoted together with the results.
     pub fn add_note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }
 
-    /// Adds a line on the resident memory of the server's process; returns it in bytes.
+    /// Adds a row with the server's resident memory. Returns it in bytes, or `None` if it cannot be read.
     pub fn add_memory(&mut self, process: Option<Process>) -> Option<u64> {
         let bytes = process?.resident_bytes().ok()?;
         self.add_row("server memory", format!("{:.1} MiB resident at the end", mib(bytes)));
         Some(bytes)
     }
 
-    /// Adds a line that holds a figure against its target, for the parameters of which the run was made.
+    /// Compares `value` with a performance target, and adds the outcome to the text and JSON reports.
     pub fn add_target(&mut self, name: &str, value: f64, target: Threshold, unit: &str) {
         let (met, comparison, bound) = match target {
             Threshold::AtMost(max) => (value <= max, "at most", max),
@@ -79,11 +82,11 @@ impl Report {
         });
         match self.json.entry("targets").or_insert_with(|| json!([])) {
             Value::Array(targets) => targets.push(entry),
-            _ => unreachable!("only this function makes it"),
+            _ => unreachable!("`targets` is always an array"),
         }
     }
 
-    /// Adds a violation: the run has failed.
+    /// Adds `count` violations of one kind, which marks the run as failed.
     pub fn add_violation(&mut self, kind: &str, count: u64, example: String) {
         *self.violations.entry(kind.to_owned()).or_default() += count;
         if self.examples.len() < 12 {
@@ -91,7 +94,7 @@ impl Report {
         }
     }
 
-    /// Adds all violations of `flaws`.
+    /// Adds all counts and examples from `violations`.
     pub fn add_violations(&mut self, violations: &Violations) {
         for (kind, count) in violations.counts() {
             *self.violations.entry((*kind).to_owned()).or_default() += count;
@@ -99,19 +102,19 @@ impl Report {
         self.examples.extend(violations.examples().iter().cloned());
     }
 
-    /// Whether the run found a violation.
+    /// Returns `true` if the run found a violation.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         !self.violations.is_empty()
     }
 
-    /// Adds the lines of a phase of constant rate; returns its figures as JSON.
+    /// Adds the rows and notes for a phase, and returns its results as JSON.
     pub fn add_phase(&mut self, phase: &PhaseStats) -> Value {
         let per_second = |count: u64| count as f64 / phase.seconds;
         self.add_row(
             "rate",
             format!(
-                "{:.0}/s due, {:.0}/s acked, {:.0}/s delivered, over {:.0} s",
+                "{:.0}/s offered, {:.0}/s acked, {:.0}/s delivered, over {:.0} s",
                 phase.rate,
                 per_second(phase.acked_in_window),
                 per_second(phase.delivered_in_window),
@@ -122,13 +125,16 @@ impl Report {
         self.add_row("RECV", latency_row(&phase.recv));
         let fan_out = phase.fan_out();
         if fan_out > 1.5 {
-            self.add_row("last RECV", format!("{} (of {fan_out:.0} for each message)", latency_row(&phase.last_recv)));
+            self.add_row(
+                "last RECV",
+                format!("{} ({fan_out:.0} receivers per message)", latency_row(&phase.last_recv)),
+            );
         }
         let millions = phase.acked_in_window as f64 / 1e6;
         let cost = phase.server_cpu.filter(|_| millions > 0.0).map(|cpu| cpu / millions);
         if let (Some(cpu), Some(cost)) = (phase.server_cpu, cost) {
             let share = cpu * 100.0 / phase.seconds;
-            self.add_row("server processor", format!("{cost:.1} s per million messages, {share:.0} % of one"));
+            self.add_row("server CPU", format!("{cost:.1} s per million messages, {share:.0} % of one CPU"));
             if fan_out > 1.5 {
                 self.add_row("", format!("{:.1} s per million deliveries", cost / fan_out));
             }
@@ -136,15 +142,11 @@ impl Report {
         let generator_share = phase.generator_cpu_share();
         self.add_row(
             "generator",
-            format!(
-                "{:.0} % of a processor; messages left {} late",
-                generator_share * 100.0,
-                latency_row(&phase.send_lag)
-            ),
+            format!("{:.0} % of one CPU; send delay {}", generator_share * 100.0, latency_row(&phase.send_lag)),
         );
         if generator_share > GENERATOR_CPU_SHARE_MAX {
             self.add_note(format!(
-                "the generator used {:.0} % of a processor (more than {:.0} %): latencies include its own queue, and \
+                "the generator used {:.0} % of one CPU (more than {:.0} %): latencies include its own queueing, and \
                  the highest rate is a lower bound",
                 generator_share * 100.0,
                 GENERATOR_CPU_SHARE_MAX * 100.0
@@ -153,10 +155,13 @@ impl Report {
         let refused: u64 = phase.refused.values().sum();
         if refused > 0 {
             let by_reason: Vec<String> = phase.refused.iter().map(|(reason, n)| format!("{n} × {reason}")).collect();
-            self.add_note(format!("{refused} messages were refused ({}): not in the latencies", by_reason.join(", ")));
+            self.add_note(format!(
+                "{refused} messages were rejected ({}) and are excluded from the latencies",
+                by_reason.join(", ")
+            ));
         }
         if phase.retries > 0 {
-            self.add_note(format!("{} deliveries came again, marked as such", phase.retries));
+            self.add_note(format!("{} deliveries were retransmitted with the DUP flag", phase.retries));
         }
         json!({
             "rate_offered": phase.rate, "seconds": phase.seconds,
@@ -171,7 +176,7 @@ impl Report {
         })
     }
 
-    /// Adds a line on what the server counted, per message; returns all of it as JSON.
+    /// Adds a row for each counter that matches `SHOWN_COUNTERS`, divided by `messages`. Returns all `deltas` as JSON.
     pub fn add_counters(&mut self, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
         let divisor = messages.max(1) as f64;
         for (name, count) in deltas {
@@ -189,20 +194,20 @@ impl Report {
         json!({ "messages": messages, "deltas": deltas })
     }
 
-    /// The human form.
+    /// Renders the report as text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
         if self.has_failed() {
             text += if self.tolerate_violations {
-                "WRONG: the figures below are those of a server that makes mistakes.\n"
+                "WRONG: the server failed correctness checks. The results below are shown because of --tolerate.\n"
             } else {
-                "FAILED: what the server did is wrong, so the run has no performance figure (--tolerate shows them).\n"
+                "FAILED: the server failed correctness checks, so no results are shown (use --tolerate to see them).\n"
             };
             for (kind, count) in &self.violations {
                 text += &format!("  {kind}: {count}\n");
             }
-            text += "for example\n";
+            text += "Examples:\n";
             for example in &self.examples {
                 text += &format!("  {example}\n");
             }
@@ -213,13 +218,13 @@ impl Report {
         for (label, line) in &self.rows {
             text += &format!("{label:<17} {line}\n");
         }
-        for add_note in &self.notes {
-            text += &format!("note: {add_note}\n");
+        for note in &self.notes {
+            text += &format!("note: {note}\n");
         }
         text
     }
 
-    /// The JSON form.
+    /// Renders the report as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         let mut json = self.json.clone();
@@ -235,13 +240,13 @@ impl Report {
     }
 }
 
-/// Bytes in MiB.
+/// Converts bytes to MiB.
 #[must_use]
 pub fn mib(bytes: u64) -> f64 {
     bytes as f64 / (1024.0 * 1024.0)
 }
 
-/// P50, P99, P99.9 and maximum, in milliseconds.
+/// Formats the P50, P99, P99.9 and maximum of a histogram of microseconds, in milliseconds.
 #[must_use]
 pub fn latency_row(latency: &Histogram<u64>) -> String {
     let ms = |us: u64| us as f64 / 1000.0;
@@ -249,7 +254,7 @@ pub fn latency_row(latency: &Histogram<u64>) -> String {
     format!("P50 {:.2}  P99 {:.2}  P99.9 {:.2}  max {:.2} ms", at(0.5), at(0.99), at(0.999), ms(latency.max()))
 }
 
-/// The same in microseconds, with the count and mean.
+/// Returns the count, mean, percentiles and maximum of a latency histogram as JSON, in microseconds.
 #[must_use]
 pub fn latency_json(latency: &Histogram<u64>) -> Value {
     let at = |quantile: f64| latency.value_at_quantile(quantile);

@@ -1,4 +1,4 @@
-//! Workload `restart`: how long a server with a full store takes until it serves again.
+//! The `restart` workload: measures how long a server with a large store takes to serve again after a restart.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,19 +21,21 @@ use super::target::Target;
 use super::verify::{ExpectedChannel, verify, verify_last_messages};
 use super::{plan, thresholds};
 
-/// What a filled store holds, written beside it.
+/// Describes the contents of a filled store. It is saved next to the data, so that later runs can reuse the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StoreManifest {
+    /// The key of the `MessageFactory` that generated the messages.
     key: [u8; 16],
     channels: u64,
     messages: u64,
+    /// The payload size in bytes.
     payload: u64,
-    /// Messages of the channel that is asked after each restart.
+    /// The number of messages in the probe channel, which gets one message after each restart.
     probes: u64,
 }
 
 impl StoreManifest {
-    // A store that an earlier version filled is used again: the name is of that time.
+    // The file keeps the workload's old name (W10), so that stores filled by earlier versions can be reused.
     const FILE_NAME: &'static str = "w10.json";
 
     fn read(dir: &Path) -> Option<StoreManifest> {
@@ -58,7 +60,7 @@ impl StoreManifest {
         fs::write(&path, json.to_string()).map_err(|e| format!("{}: {e}", path.display()))
     }
 
-    /// What every channel must hold: the messages were dealt out by turns.
+    /// Returns the expected contents of each channel. The messages were distributed round-robin over the channels.
     fn expected(&self, messages: &MessageFactory) -> Vec<ExpectedChannel> {
         let specs = plan::offline_pairs(&messages.run_id(), self.channels as usize).channels;
         let count =
@@ -67,10 +69,10 @@ impl StoreManifest {
     }
 }
 
-/// Fills the store unless it is full already, then ends the server and starts it again `--repeat` times.
+/// Fills the store unless an earlier run did, and then restarts the server `--repeat` times.
 ///
 /// # Errors
-/// No run took place.
+/// Fails if the store cannot be filled or was filled with other parameters, or if a restart or request fails.
 pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option<usize>) -> Result<Report, String> {
     let mut report = Report::new("restart");
     let requested = StoreManifest {
@@ -86,8 +88,8 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
         }
         Some(existing) => {
             return Err(format!(
-                "the store holds {} messages of {} bytes in {} channels: use --messages, --payload and --channels to \
-                 match, or another --store",
+                "the store has {} messages of {} bytes in {} channels: set --messages, --payload and --channels to \
+                 match, or use another --store",
                 existing.messages, existing.payload, existing.channels
             ));
         }
@@ -105,7 +107,7 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
     let probe_uid = format!("l{}p", messages.run_id());
     let token = target.set_tokens(std::slice::from_ref(&probe_uid))?;
     let (mut violations, mut slowest, mut restarts) = (Violations::default(), 0.0_f64, Vec::new());
-    // The channel that is asked exists before the first restart.
+    // Create the probe channel before the first restart.
     let mut probe_acked = probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
     for no in 1..=args.repeat() {
         manifest.write(host.dir())?;
@@ -125,10 +127,13 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
     }
     manifest.write(host.dir())?;
     let signal = if args.kill { "SIGKILL" } else { "SIGTERM" };
-    report.add_row("", format!("from the start of the process to /readyz; it was ended by {signal}"));
+    report.add_row("", format!("measured from process start to /readyz, after stopping the server with {signal}"));
     if args.verify && violations.is_empty() {
         let message_count = verify(target, &messages, &expected, &mut violations)?;
-        report.add_row("stored", format!("{message_count} messages read back, each accepted one once, no gap"));
+        report.add_row(
+            "stored",
+            format!("{message_count} messages read back, each accepted message stored once, no gaps"),
+        );
     }
     let written = report.json()["fill"].clone();
     report.set("results", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": written }));
@@ -154,7 +159,7 @@ fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Resu
     report.add_violations(&violations);
     if accepted != requested.messages || report.has_failed() {
         return Err(format!(
-            "{accepted} of {} messages were accepted: {:?}",
+            "failed to fill the store: {accepted} of {} messages were accepted; violations: {:?}",
             requested.messages,
             violations.examples()
         ));
@@ -168,7 +173,8 @@ fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Resu
     Ok(())
 }
 
-/// Logs one user in and sends one message; its seq must follow the one before the restart. False: no SENDACK came.
+/// Logs in as `uid`, sends one message to the probe channel, and checks that it gets the next seq. Returns `false` if
+/// no SENDACK arrives within 30 s.
 fn probe(
     target: &Target,
     messages: &MessageFactory,

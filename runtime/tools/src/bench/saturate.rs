@@ -1,4 +1,5 @@
-//! The highest rate that a server keeps up with: rates are tried, then the best one is confirmed for longer.
+//! Finds the highest rate that a server sustains (`--saturate`). A binary search with short trials finds a candidate,
+//! and a longer run confirms it.
 
 use super::target::Target;
 use std::ops::ControlFlow;
@@ -8,13 +9,14 @@ use super::channels::ChannelLoad;
 use super::phase::{PhaseStats, ProgressTick};
 use super::server::Process;
 
-/// A rate counts as sustained while the 99th percentile of both latencies is below this.
+/// A rate is sustained only if the P99 of both SENDACK and RECV latency is below this value, in microseconds.
 pub const P99_MAX_US: u64 = 100_000;
 
-/// Lower rates are not tried, unless the search begins near it.
+/// The lowest rate to try, in messages per second. An eighth of the initial rate is used instead if that is lower.
 const RATE_MIN: f64 = 10.0;
 
-/// Why a phase does not count as sustained; none if it does.
+/// Returns the reason why the rate of `phase` was not sustained, or `None` if it was. `drained` is `true` if all
+/// SENDACKs and deliveries arrived shortly after the phase.
 #[must_use]
 pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
     let ms = |us: u64| us as f64 / 1000.0;
@@ -22,43 +24,48 @@ pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
     if let Some(reason) = &phase.abort_reason {
         Some(reason.clone())
     } else if !phase.refused.is_empty() {
-        Some(format!("{} messages were refused", phase.refused.values().sum::<u64>()))
+        Some(format!("{} messages were rejected", phase.refused.values().sum::<u64>()))
     } else if !drained {
-        Some("messages were still outstanding long after".to_owned())
+        Some("messages were still outstanding after the drain timeout".to_owned())
     } else if ack >= P99_MAX_US {
         Some(format!("P99 of SENDACK {:.0} ms", ms(ack)))
     } else if recv >= P99_MAX_US {
         Some(format!("P99 of RECV {:.0} ms", ms(recv)))
     } else if phase.acked_in_window * 100 < phase.sent * 98 {
-        Some(format!("{} due, {} acked in time", phase.sent, phase.acked_in_window))
+        Some(format!("{} sent, only {} acked within the window", phase.sent, phase.acked_in_window))
     } else if phase.delivered_in_window * 100 < phase.deliveries_expected * 98 {
-        Some(format!("{} deliveries due, {} in time", phase.deliveries_expected, phase.delivered_in_window))
+        Some(format!(
+            "{} deliveries expected, only {} arrived within the window",
+            phase.deliveries_expected, phase.delivered_in_window
+        ))
     } else {
         None
     }
 }
 
-/// What the search says on the way.
+/// Receives progress updates during the search for the highest rate.
 pub trait SearchObserver {
-    /// Called once a second.
+    /// Called once per second during a trial.
     fn on_tick(&mut self, tick: &ProgressTick);
-    /// Called after each rate that was tried.
+    /// Called after each trial. `failure` is `None` if the rate was sustained.
     fn on_rate_tried(&mut self, phase: &PhaseStats, failure: Option<&str>);
 }
 
-/// What a search found.
+/// The result of the search for the highest rate.
 #[derive(Clone, Debug, Default)]
 pub struct SearchResult {
-    /// The highest rate sustained for the three seconds of a try.
+    /// The highest rate sustained in a three-second trial, in messages per second. 0 if no trial succeeded.
     pub short_run_rate: f64,
-    /// The highest rate sustained for as long as asked. None if there was none, or the run has flaws, which then tell why.
+    /// The phase that confirmed the highest rate over the full duration. `None` if no rate was confirmed, or if the
+    /// search stopped because of a violation.
     pub confirmed: Option<PhaseStats>,
 }
 
-/// Searches from `first` messages a second on, and confirms what it found for `confirm`.
+/// Searches for the highest sustained rate, starting at `initial_rate` messages per second. Then runs that rate for
+/// `confirm_duration`, lowering it by 7% after each failure, up to 10 times.
 ///
 /// # Errors
-/// This program cannot go on.
+/// Fails if polling the sockets fails.
 pub fn search(
     channels: &mut ChannelLoad,
     initial_rate: f64,
@@ -99,10 +106,10 @@ pub fn search(
     Ok(result)
 }
 
-/// What the server does while twice as much is due as it keeps up with, however late: three seconds of it.
+/// Offers twice `sustained_rate` for three seconds, to measure the server's throughput without a latency limit.
 ///
 /// # Errors
-/// This program cannot go on.
+/// Fails if polling the sockets fails.
 pub fn run_overload(
     channels: &mut ChannelLoad,
     sustained_rate: f64,
@@ -114,7 +121,7 @@ pub fn run_overload(
     Ok(channels.last_phase())
 }
 
-/// A rate that fails is tried once more: one stall of the machine says nothing about the server.
+/// Runs a trial and repeats it once if it fails, because a single failure may be caused by a stall of the host.
 fn try_rate(
     channels: &mut ChannelLoad,
     rate: f64,
@@ -129,6 +136,8 @@ fn try_rate(
     }
 }
 
+/// Runs one trial, with `warmup` in seconds. Returns its statistics and whether the rate was sustained, or `None` if
+/// the search must stop because of a violation or missing responses.
 fn try_once(
     channels: &mut ChannelLoad,
     rate: f64,
@@ -140,11 +149,11 @@ fn try_once(
     let fan_out = channels.average_fan_out();
     let mut on_tick = |tick: &ProgressTick| {
         observer.on_tick(tick);
-        // More than a second's worth waits: this rate is lost, and waiting only makes the queues longer.
+        // Abort if the backlog exceeds one second of load. The trial has failed, and continuing only grows the queues.
         if tick.unacked as f64 > rate.max(1000.0) {
-            ControlFlow::Break(format!("{} messages waited for their SENDACK", tick.unacked))
+            ControlFlow::Break(format!("{} messages were waiting for a SENDACK", tick.unacked))
         } else if tick.undelivered as f64 > (rate.max(1000.0) + rate * fan_out) {
-            ControlFlow::Break(format!("{} deliveries were owed", tick.undelivered))
+            ControlFlow::Break(format!("{} deliveries were pending", tick.undelivered))
         } else {
             ControlFlow::Continue(())
         }
@@ -159,7 +168,7 @@ fn try_once(
         return Ok(None);
     }
     if let Some(receiver) = &target.webhook {
-        // Or the next try would pay for what this one left.
+        // Let the webhook catch up, so that its backlog does not slow down the next trial.
         let (accepted, lag) = (channels.accepted(), channels.accepted().saturating_sub(receiver.wait_for(0)));
         if receiver.wait_for(accepted) > 0 {
             eprintln!("    the webhook was {:.1} s behind", lag as f64 / rate);

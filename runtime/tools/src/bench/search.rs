@@ -1,4 +1,4 @@
-//! Workload `search`: what it takes to index messages, and how long a query takes then. Every answer is checked.
+//! The `search` workload: measures indexing time, index size and query latency, and checks every query result.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -19,21 +19,21 @@ use super::target::Target;
 use wukong_client::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, Status};
 
 const WRITER: &str = "writer";
-/// Who searches, and in how many of the groups they are.
+/// The users who search, as (uid, number of groups that the user belongs to).
 const READERS: [(&str, usize); 2] = [("few", 10), ("many", 500)];
-/// What they search for: the ranks of the words, and whether there are two.
+/// The kinds of queries, as (name, range of word frequency ranks, whether the query has two words).
 const QUERIES: [(&str, Range<usize>, bool); 3] =
     [("common", 0..10, false), ("rare", 1_000..VOCABULARY_SIZE, false), ("two", 0..100, true)];
-/// Messages without a SENDACK.
+/// The maximum number of messages that may wait for a SENDACK.
 const UNACKED_MAX: u64 = 1_000;
-/// A server that makes no progress for so long is given up.
+/// The run fails if the server makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Writes messages and waits for the index, has it rebuilt, and asks one query after the other.
+/// Sends the messages, waits until they are indexed, rebuilds the index, and then runs the queries one at a time.
 ///
 /// # Errors
-/// No run took place.
+/// Fails if a login, a send or an API request fails, or if the server stops making progress.
 pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     let (api, count, groups) = (target.api("search")?, args.messages(), args.channels());
     let members = |no| READERS.iter().filter(|(_, groups)| no < *groups).map(|(uid, _)| *uid).chain([WRITER]).collect();
@@ -48,12 +48,13 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     api.post("/search/rebuild", &()).map_err(|e| format!("POST /search/rebuild: {e}"))?;
     let (bytes, rebuild_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
 
-    let size = |bytes: u64| format!("{:.1} MiB, {} bytes a message", bytes as f64 / f64::from(1 << 20), bytes / count);
+    let size =
+        |bytes: u64| format!("{:.1} MiB, {} bytes per message", bytes as f64 / f64::from(1 << 20), bytes / count);
     report.add_row(
         "written",
         format!("{count} messages in {groups} groups in {write_secs:.1} s; payloads: {}", size(payload_bytes)),
     );
-    report.add_row("indexed", format!("{index_secs:.1} s after the first was sent; {}", size(index_bytes)));
+    report.add_row("indexed", format!("{index_secs:.1} s after the first message was sent; {}", size(index_bytes)));
     report.add_row("rebuilt", format!("in {rebuild_secs:.1} s; {}", size(bytes)));
     let mut results = json!({
         "written_seconds": write_secs, "payload_bytes": payload_bytes, "indexed_seconds": index_secs, "indexed_bytes": index_bytes,
@@ -72,11 +73,12 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     results["queries"] = latency_json(&overall_latency);
     results["resident_bytes"] = json!(report.add_memory(target.process));
     report.set("results", results);
-    report.add_note("closed loop: one query at a time, while nothing is written");
+    report.add_note("closed loop: one query at a time, with no concurrent writes");
     Ok(report)
 }
 
-/// On one connection, so that ids rise with the numbers of the messages. Returns the bytes of the payloads, and `Asking::first_sent_after_ack`.
+/// Sends `count` messages on a single connection, so that message IDs increase with the message numbers. Returns the
+/// total payload bytes and the value for `QueryRunner::first_sent_after_ack`.
 fn write_messages(
     target: &Target,
     corpus: &mut Corpus,
@@ -107,24 +109,25 @@ fn write_messages(
             match event.kind {
                 NetEventKind::Event(Event::SendAck(ack)) if ack.reason == ReasonCode::SUCCESS => {
                     let number = (ack.client_seq as usize).wrapping_sub(1);
-                    *first_sent_after_ack.get_mut(number).ok_or("a SENDACK came for no message")? = sent as usize;
+                    *first_sent_after_ack.get_mut(number).ok_or("received a SENDACK for an unknown message")? =
+                        sent as usize;
                     (acked, last_ack_at) = (acked + 1, event.at);
                 }
                 NetEventKind::Event(Event::SendAck(ack)) => {
-                    return Err(format!("a message was refused: {}", ack.reason));
+                    return Err(format!("the server rejected a message: {}", ack.reason));
                 }
                 NetEventKind::Lost(reason) => return Err(reason),
                 NetEventKind::Event(_) => {}
             }
         }
         if last_ack_at.elapsed() > STALL_TIMEOUT {
-            return Err(format!("no SENDACK came after {acked} messages"));
+            return Err(format!("timed out waiting for a SENDACK after {acked} messages"));
         }
     }
     Ok((bytes, first_sent_after_ack))
 }
 
-/// Waits until the index has exactly so many messages. Returns its bytes.
+/// Waits until the index has exactly `count` messages and is not rebuilding. Returns the index size in bytes.
 fn wait_until_indexed(api: &Api, count: u64) -> Result<u64, String> {
     let (mut prev_count, mut last_progress_at) = (0, Instant::now());
     loop {
@@ -136,23 +139,26 @@ fn wait_until_indexed(api: &Api, count: u64) -> Result<u64, String> {
         if status.messages != prev_count {
             (prev_count, last_progress_at) = (status.messages, Instant::now());
         } else if last_progress_at.elapsed() > STALL_TIMEOUT {
-            return Err(format!("the index does not come to {count} messages: {text}"));
+            return Err(format!("the index stopped making progress before reaching {count} messages: {text}"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
+/// Runs queries, records their latency, and checks the results against the corpus.
 struct QueryRunner {
     api: Api,
     corpus: Corpus,
-    /// For each message, the first that was sent after its SENDACK. Those between may have reached their channels before it.
+    /// For each message, the number of the first message sent after its SENDACK arrived. Messages between the two were
+    /// in flight concurrently, so the server may have stored them first.
     first_sent_after_ack: Vec<usize>,
     report: Report,
     overall_latency: Histogram<u64>,
 }
 
 impl QueryRunner {
-    /// Each is one of the matches, which come last sent first, and stands before none that is surely newer.
+    /// Returns `true` if `found` lists the newest of `matches` in a valid order. `matches` must be in reverse send
+    /// order. A result must not precede or replace a match that was sent after the result's SENDACK.
     fn are_newest(&self, found: &[usize], matches: impl Iterator<Item = usize>) -> bool {
         let Some(oldest) = found.iter().min() else { return true };
         let mut remaining: Vec<usize> = matches.take_while(|number| number >= oldest).collect();
@@ -163,7 +169,8 @@ impl QueryRunner {
         })
     }
 
-    /// Queries of one kind, in both scripts by turns, with the members that a real back end gives.
+    /// Runs `count` queries of one kind, alternating between Latin and Chinese, and returns their latencies. The
+    /// requests have the same fields that a real backend sends.
     fn run_queries(
         &mut self,
         (uid, groups): (&str, usize),
@@ -196,7 +203,10 @@ impl QueryRunner {
                 || !self.are_newest(&found, self.corpus.matches(words, groups))
                 || *total != expected.len()
             {
-                let example = format!("{uid}, {text}: {found:?} of {total}, and not {page:?} of {}", expected.len());
+                let example = format!(
+                    "{uid}, {text}: got {found:?} (total {total}), expected {page:?} (total {})",
+                    expected.len()
+                );
                 self.report.add_violation("search: wrong matches", 1, example);
             }
         }

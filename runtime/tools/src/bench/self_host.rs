@@ -19,7 +19,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for a server to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A server process. Dropping it kills the process and removes its directory, unless [`Start::store`] was set or
+/// A server process. Dropping it kills the process and removes its directory, unless [`StartOptions::store`] was set or
 /// [`LocalServer::keep`] was called.
 pub struct LocalServer {
     child: Child,
@@ -91,7 +91,7 @@ impl LocalServer {
         let Ports { tcp, ws, http, .. } = ports;
         let program = match start.program {
             Some(program) => program.to_owned(),
-            None => std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?,
+            None => std::env::current_exe().map_err(|e| format!("cannot find the current executable: {e}"))?,
         };
         let new_dir = || start.parent.join(format!("wukongim-bench-{:08x}", u32::from_be_bytes(random())));
         let dir = start.store.map_or_else(new_dir, Path::to_owned);
@@ -133,7 +133,7 @@ impl LocalServer {
     }
 
     /// Stops the server (with SIGKILL if `kill`, else SIGTERM), restarts it with the same ports and data, and waits
-    /// until it is ready. Then pins the calling thread to `generator_cpu`, if set. Returns the time of the new launch.
+    /// until it is ready. Then pins the calling thread to `pin_cpu`, if set. Returns the time of the new launch.
     ///
     /// # Errors
     /// Fails if the server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
@@ -158,7 +158,7 @@ impl LocalServer {
     /// Fails if the signal cannot be sent or waiting for the process fails.
     pub fn kill(&mut self) -> Result<(), String> {
         let killed = self.child.kill().and_then(|()| self.child.wait());
-        killed.map(drop).map_err(|e| format!("the server cannot be killed: {e}"))
+        killed.map(drop).map_err(|e| format!("failed to kill the server: {e}"))
     }
 
     fn wait_until_ready(&mut self) -> Result<(), String> {
@@ -166,7 +166,7 @@ impl LocalServer {
         let api = Api::new(&self.http.to_string());
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
-                return Err(format!("the server ended at once ({status}). It said:\n{}", self.log_tail()));
+                return Err(format!("the server exited during startup ({status}). Server log:\n{}", self.log_tail()));
             }
             let ready = match api.get("/readyz") {
                 Err(ApiError::Status(404, _)) => api.get("/health").is_ok(),
@@ -177,7 +177,10 @@ impl LocalServer {
             }
             if Instant::now() > deadline {
                 let timeout_secs = START_TIMEOUT.as_secs();
-                return Err(format!("the server does not serve after {timeout_secs} s. It said:\n{}", self.log_tail()));
+                return Err(format!(
+                    "the server is not ready after {timeout_secs} s. Server log:\n{}",
+                    self.log_tail()
+                ));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -228,14 +231,14 @@ impl LocalServer {
                 Ok(None) => std::thread::sleep(Duration::from_millis(20)),
                 Ok(Some(status)) if status.success() => return Ok(()),
                 Ok(Some(status)) => {
-                    return Err(format!("the server ended with {status}. It said:\n{}", self.log_tail()));
+                    return Err(format!("the server exited with {status}. Server log:\n{}", self.log_tail()));
                 }
-                Err(e) => return Err(format!("the server cannot be waited for: {e}")),
+                Err(e) => return Err(format!("failed to wait for the server to exit: {e}")),
             }
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
-        Err(format!("the server had to be killed {} s after SIGTERM", STOP_TIMEOUT.as_secs()))
+        Err(format!("the server did not exit within {} s of SIGTERM and was killed", STOP_TIMEOUT.as_secs()))
     }
 }
 
@@ -266,10 +269,10 @@ fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
 pub fn pin_to_cpu(cpu: usize) -> Result<(), String> {
     let mut set = CpuSet::new();
     if cpu >= CpuSet::MAX_CPU {
-        return Err(format!("there is no processor {cpu}"));
+        return Err(format!("CPU {cpu} does not exist"));
     }
     set.set(cpu);
-    sched_setaffinity(None, &set).map_err(|e| format!("cannot run on processor {cpu} alone: {e}"))
+    sched_setaffinity(None, &set).map_err(|e| format!("cannot pin to CPU {cpu} (choose another, or use --no-pin): {e}"))
 }
 
 /// Raises the open file limit of this process, and returns the new soft limit (`u64::MAX` if unlimited).

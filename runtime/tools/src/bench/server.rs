@@ -1,4 +1,4 @@
-//! The server seen from outside: its processor time and memory in /proc, its counters in /metrics.
+//! Reads the server's CPU time and memory usage from `/proc`, and its counters from `/metrics`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,59 +8,60 @@ use wukong_client::blocking::Api;
 
 use super::nodes::NODES_MAX;
 
-/// What /proc counts processor time in; fixed on Linux.
+/// Clock ticks per second (`USER_HZ`), the unit of CPU time in `/proc`. The value is fixed on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A process of this machine, or those of a cluster taken as one: each figure is their sum.
+/// A local process, or all node processes of a local cluster. Measurements are summed over the processes.
 #[derive(Clone, Copy, Debug)]
 pub struct Process {
     pids: [Option<u32>; NODES_MAX],
 }
 
 impl Process {
-    /// The process `pid`.
+    /// Creates a handle for the process `pid`.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the process does not exist.
     pub fn from_pid(pid: u32) -> io::Result<Process> {
         let process = Process::from_pids([pid]);
         process.cpu_seconds()?;
         Ok(process)
     }
 
-    /// The nodes of a cluster.
+    /// Creates a handle for up to `NODES_MAX` processes, without checking that they exist.
     pub fn from_pids(pids: impl IntoIterator<Item = u32>) -> Process {
         let mut pids = pids.into_iter();
         Process { pids: std::array::from_fn(|_| pids.next()) }
     }
 
+    /// Parses `/proc/PID/{file}` of each process and returns the sum.
     fn sum<T: std::iter::Sum>(&self, file: &str, parse: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
         self.pids.iter().flatten().map(|pid| parse(&fs::read_to_string(format!("/proc/{pid}/{file}"))?)).sum()
     }
 
-    /// This process.
+    /// Returns a handle for the current process.
     #[must_use]
     pub fn current() -> Process {
         Process::from_pids([std::process::id()])
     }
 
-    /// User and system time of all threads, those that ended included.
+    /// Returns the user and system CPU time of all threads, including exited ones, in seconds.
     ///
     /// # Errors
-    /// The process is gone.
+    /// Fails if the process has exited.
     pub fn cpu_seconds(&self) -> io::Result<f64> {
         self.sum("stat", parse_cpu_seconds)
     }
 
-    /// The same by thread name.
+    /// Returns the user and system CPU time of the running threads in seconds, summed by thread name.
     ///
     /// # Errors
-    /// The process is gone.
+    /// Fails if the process has exited.
     pub fn cpu_by_thread(&self) -> io::Result<BTreeMap<String, f64>> {
         let mut threads = BTreeMap::new();
         let tasks = self.pids.iter().flatten().map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
         for task in tasks.collect::<io::Result<Vec<_>>>()?.into_iter().flatten() {
-            // A thread may end at any moment.
+            // Skip threads that exited after the directory was listed.
             let Ok(stat) = fs::read_to_string(task?.path().join("stat")) else {
                 continue;
             };
@@ -70,19 +71,19 @@ impl Process {
         Ok(threads)
     }
 
-    /// Resident memory in bytes.
+    /// Returns the resident set size in bytes.
     ///
     /// # Errors
-    /// The process is gone.
+    /// Fails if the process has exited.
     pub fn resident_bytes(&self) -> io::Result<u64> {
         self.sum("status", |status| Ok(parse_kib(status, "VmRSS:").unwrap_or(0) * 1024))
     }
 
-    /// Bytes that it made the kernel write to disks since it began; files that were removed before they were written
-    /// do not count.
+    /// Returns the bytes that the process has caused to be written to disk since it started. Data in files that were
+    /// deleted before writeback is excluded.
     ///
     /// # Errors
-    /// The process is gone, or belongs to somebody else.
+    /// Fails if the process has exited or belongs to another user.
     pub fn written_bytes(&self) -> io::Result<u64> {
         self.sum("io", |text| {
             let number = |label| text.lines().find_map(|line| line.strip_prefix(label)?.trim().parse::<u64>().ok());
@@ -94,11 +95,11 @@ impl Process {
 }
 
 fn parse_cpu_seconds(stat: &str) -> io::Result<f64> {
-    // The name, in parentheses, may hold anything.
+    // Split after the last `)`, because the command name in parentheses may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     match (fields.get(11).and_then(|f| f.parse::<f64>().ok()), fields.get(12).and_then(|f| f.parse::<f64>().ok())) {
         (Some(user), Some(system)) => Ok((user + system) / TICKS_PER_SECOND),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/stat has no times")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/stat has no CPU times")),
     }
 }
 
@@ -106,7 +107,8 @@ fn parse_kib(text: &str, label: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next()?.parse().ok())
 }
 
-/// Kernel memory that the whole machine uses for sockets: slab caches and socket buffers, in bytes.
+/// Estimates the host-wide kernel memory for sockets, in bytes: all slab caches plus TCP buffers. Returns `None` if
+/// `/proc` cannot be read.
 #[must_use]
 pub fn kernel_socket_bytes() -> Option<u64> {
     let slab = parse_kib(&fs::read_to_string("/proc/meminfo").ok()?, "Slab:")? * 1024;
@@ -116,12 +118,12 @@ pub fn kernel_socket_bytes() -> Option<u64> {
     Some(slab + pages * 4096)
 }
 
-/// Counters of a Prometheus exposition, summed over their labels.
+/// Prometheus counter values by metric name, summed over all labels.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Counters(BTreeMap<String, f64>);
 
 impl Counters {
-    /// The sum of what `nodes` answer at /metrics; none if one has no such page.
+    /// Scrapes `/metrics` from all `nodes` and sums the counters. Returns `None` if any request fails.
     pub fn read(nodes: &[Api]) -> Option<Counters> {
         let bodies: Option<Vec<String>> = nodes.iter().map(|node| node.get("/metrics").ok()).collect();
         Some(Counters::parse(&bodies?.join("\n")))
@@ -140,7 +142,7 @@ impl Counters {
         Counters(counters)
     }
 
-    /// What was added since `before`, where anything was.
+    /// Returns the increase of each counter since `before`. Unchanged counters are omitted.
     #[must_use]
     pub fn since(&self, before: &Counters) -> BTreeMap<String, f64> {
         let delta = |(name, now): (&String, &f64)| (name.clone(), now - before.0.get(name).unwrap_or(&0.0));
@@ -167,7 +169,7 @@ mod tests {
         let before = own.cpu_seconds().unwrap();
         let start = std::time::Instant::now();
         while own.cpu_seconds().unwrap() <= before {
-            assert!(start.elapsed().as_secs() < 30, "spinning takes no processor time");
+            assert!(start.elapsed().as_secs() < 30, "CPU time did not increase while spinning");
         }
         assert!(own.resident_bytes().unwrap() > 100_000);
         assert!(own.written_bytes().is_ok());

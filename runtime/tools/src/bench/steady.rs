@@ -1,4 +1,4 @@
-//! Workloads that keep a rate: `pairs`, `hot-channel`, `many-channels`, `fan-out` and `slow-readers`.
+//! Runs the constant-rate workloads: `pairs`, `hot-channel`, `many-channels`, `fan-out` and `slow-readers`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -17,10 +17,10 @@ use super::server::Counters;
 use super::target::Target;
 use super::{thresholds, verify};
 
-/// Keeps the rate that was asked for, or searches the highest, in the channels of `plan`.
+/// Sends to the channels of `plan` at `--rate`, or searches for the highest rate if `--saturate` is set.
 ///
 /// # Errors
-/// No run took place.
+/// Fails if the run cannot be set up, or if polling or an API request fails.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
     let clients = match args.workload {
         Workload::Pairs => format!("{} pairs of users", plan.channels.len()),
@@ -51,8 +51,10 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     let mut results = json!({});
     if let Some(short_run_rate) = short_run_rate {
         let text = match &phase {
-            Some(phase) => format!("{:.0} messages/s, acked and delivered, both P99 below 100 ms", phase.rate),
-            None => "no rate was sustained: is the machine busy with other work?".to_owned(),
+            Some(phase) => {
+                format!("{:.0} messages/s acked and delivered, SENDACK and RECV P99 below 100 ms", phase.rate)
+            }
+            None => "no rate was sustained; check whether the host is busy with other work".to_owned(),
         };
         report.add_row("saturation", text);
         report.add_row("", format!("{short_run_rate:.0}/s for three seconds"));
@@ -63,7 +65,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     if let Some(overload) = overload {
         let (due, acked) = (overload.rate, overload.acked_in_window as f64 / overload.seconds);
         let text = format!(
-            "{acked:.0}/s acked while {due:.0}/s were due, however late: {}",
+            "{acked:.0}/s acked at {due:.0}/s offered, without a latency limit: {}",
             report::latency_row(&overload.ack)
         );
         report.add_row("bare throughput", text);
@@ -91,10 +93,11 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     Ok(report)
 }
 
-/// `slow-readers`: the same rate twice, and between the two some receivers stop to read.
+/// Runs the `slow-readers` workload: a baseline phase, then a phase at the same rate in which some receivers have
+/// stopped reading.
 ///
 /// # Errors
-/// No run took place.
+/// Fails if the run cannot be set up, or if polling or an API request fails.
 pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
     let receivers = plan.channels[0].receivers.clone();
     let slow_count = ((receivers.len() as f64 * args.stalled / 100.0).ceil() as usize).clamp(1, receivers.len() - 1);
@@ -104,22 +107,25 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
     let mut memory = vec![resident()];
     let baseline = run_at_fixed_rate(args, target, &mut channels)?;
     if channels.outstanding() > 0 {
-        // Without this phase there is nothing to compare with.
+        // The baseline phase failed, so there is nothing to compare with.
         finish(args, target, messages, channels, &mut report)?;
         return Ok(report);
     }
     memory.push(resident());
     let metrics = target.metrics();
     let counters_before = metrics.as_deref().and_then(Counters::read);
-    // Spread over the group, and so over whatever the server keeps them in.
+    // Choose receivers evenly across the group, so that they are also spread over the server's data structures.
     channels.stall((0..slow_count).map(|i| receivers[i * receivers.len() / slow_count]));
-    eprintln!("{slow_count} of {} receivers read no more", receivers.len());
+    eprintln!("{slow_count} of {} receivers stopped reading", receivers.len());
     let with_stalled = run_at_fixed_rate(args, target, &mut channels)?;
     memory.push(resident());
     let (stalled, closed) = channels.stalled_counts();
-    report.add_row("all read", "");
+    report.add_row("all reading", "");
     let before = report.add_phase(&baseline);
-    report.add_row("some do not", format!("{stalled} of {}; the server closed {closed} of them", receivers.len()));
+    report.add_row(
+        "some stalled",
+        format!("{stalled} of {} receivers; the server closed {closed} of them", receivers.len()),
+    );
     let after = report.add_phase(&with_stalled);
     let mut lagged = BTreeMap::new();
     if let (Some(before), Some(after)) = (counters_before, metrics.as_deref().and_then(Counters::read)) {
@@ -128,17 +134,21 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
             .map(|name| (name, deltas.get(&format!("wukongim_{name}_total")).copied().unwrap_or(0.0)))
             .into();
         let [lag_count, caught_up] = [lagged["connections_lagged"], lagged["connections_caught_up"]];
-        report.add_row("", format!("{lag_count} times one lagged, {caught_up} times one caught up"));
+        report.add_row("", format!("connections started lagging {lag_count} times and caught up {caught_up} times"));
     }
     let p99_growth = |select: fn(&PhaseStats) -> &super::phase::Latency| {
         let [before, after] = [&baseline, &with_stalled].map(|phase| select(phase).value_at_quantile(0.99) as f64);
         (after / before.max(1.0) - 1.0) * 100.0
     };
     let (recv, last) = (p99_growth(|phase| &phase.recv), p99_growth(|phase| &phase.last_recv));
-    report.add_row("others' P99", format!("RECV {recv:+.0} %, last RECV {last:+.0} %"));
+    report.add_row("P99 change", format!("RECV {recv:+.0} %, last RECV {last:+.0} % (receivers that kept reading)"));
     if let [Some(start), Some(middle), Some(end)] = memory[..] {
-        let text =
-            format!("{:.1} MiB, {:.1} after all read, {:.1} after some did not", mib(start), mib(middle), mib(end));
+        let text = format!(
+            "{:.1} MiB at the start, {:.1} after the baseline, {:.1} with stalled receivers",
+            mib(start),
+            mib(middle),
+            mib(end)
+        );
         report.add_row("server memory", text);
     }
     report.set(
@@ -162,14 +172,15 @@ fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) ->
     let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
     let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
     eprintln!(
-        "{connections} connections, {channel_count} channels of {:.0} receivers, {} byte payloads, encrypted, persisted",
+        "{connections} connections, {channel_count} channels of {:.0} receivers, {} byte payloads, encrypted, \
+         persisted",
         channels.average_fan_out(),
         args.payload
     );
     Ok(channels)
 }
 
-/// What was not acked and delivered by now is lost; what was, must be stored.
+/// Ends the run and reports missing SENDACKs and deliveries. With `--verify`, also checks the stored messages.
 fn finish(
     args: &Args,
     target: &Target,
@@ -182,13 +193,16 @@ fn finish(
     if args.verify && violations.is_empty() {
         eprintln!("reading {} channels back", expected.len());
         let message_count = verify::verify(target, messages, &expected, &mut violations)?;
-        report.add_row("stored", format!("{message_count} messages read back, each accepted one once, no gap"));
+        report.add_row(
+            "stored",
+            format!("{message_count} messages read back, each accepted message stored once, no gaps"),
+        );
     }
     report.add_violations(&violations);
     Ok(())
 }
 
-/// Keeps the rate. What is late is waited for as long as anything still comes; what is missing then is lost.
+/// Runs one phase at `--rate`, then waits for late SENDACKs and deliveries for as long as some keep arriving.
 fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats, String> {
     let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
     channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {
@@ -196,15 +210,15 @@ fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -
         ControlFlow::Continue(())
     })?;
     let mut before = channels.outstanding();
-    // Beyond the server's own deadline for owed acks.
+    // Each wait is longer than the server's own timeout for pending acks.
     while !channels.drain(Duration::from_secs(15))? && channels.outstanding() < before {
         before = channels.outstanding();
-        eprintln!("{before} acks and deliveries are late");
+        eprintln!("waiting for {before} late SENDACKs and deliveries");
     }
     Ok(channels.last_phase())
 }
 
-/// Where the server's time went, by thread.
+/// Adds a row with the server's CPU time per message by thread name. Returns the CPU seconds by thread name as JSON.
 fn report_threads(
     report: &mut Report,
     before: &BTreeMap<String, f64>,
@@ -224,7 +238,7 @@ fn report_threads(
     cpu_used.iter().map(|(name, s)| ((*name).clone(), json!(s))).collect()
 }
 
-/// Says on stderr how a run goes.
+/// Prints the progress of a run to stderr.
 struct ProgressPrinter;
 
 impl SearchObserver for ProgressPrinter {

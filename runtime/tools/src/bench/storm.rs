@@ -1,4 +1,4 @@
-//! Workload `connect-storm`: everybody connects at once.
+//! The `connect-storm` workload: measures login throughput and latency when many users connect at once.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,17 +13,19 @@ use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
 use super::thresholds;
 
-/// Logins under way at a time, where no rate is given.
+/// The maximum number of concurrent logins if no rate is given.
 const LOGINS_IN_FLIGHT_MAX: usize = 256;
 
-/// Logs `count` users in: `rate` a second (open loop), or as fast as they get in; then everybody must answer a ping.
+/// Logs in `count` users at `rate` logins per second (open loop), or as fast as possible if `rate` is `None`. Then
+/// checks that every logged-in connection gets a PONG.
 ///
 /// # Errors
-/// No run took place.
+/// Fails if the tokens cannot be set, polling fails, or the server has encryption disabled. Failed logins are only
+/// counted in the report.
 pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Option<f64>) -> Result<Report, String> {
     let uids: Vec<String> = (0..count).map(|i| format!("c{}u{i:06}", messages.run_id())).collect();
     let token = target.set_tokens(&uids)?;
-    eprintln!("{count} users connect");
+    eprintln!("connecting {count} users");
     let mut failures: BTreeMap<String, u64> = BTreeMap::new();
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let before = cpu();
@@ -43,12 +45,14 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
         report.add_violation(
             "no PONG",
             logged_in - pong_count,
-            format!("{pong_count} of {logged_in} who got in answer a ping"),
+            format!("{pong_count} of {logged_in} logged-in connections received a PONG"),
         );
     }
     let per_second = logged_in as f64 / elapsed.as_secs_f64();
-    let mode = rate
-        .map_or_else(|| format!("{LOGINS_IN_FLIGHT_MAX} at a time (closed loop)"), |rate| format!("{rate:.0}/s due"));
+    let mode = rate.map_or_else(
+        || format!("{LOGINS_IN_FLIGHT_MAX} at a time (closed loop)"),
+        |rate| format!("{rate:.0}/s offered"),
+    );
     let auth = if target.token_auth { "with tokens" } else { "without tokens" };
     report
         .add_row("logins", format!("{logged_in} in {:.2} s, {per_second:.0}/s, {auth}, {mode}", elapsed.as_secs_f64()));
@@ -58,7 +62,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
         report.add_note(format!("{occurrences} × {reason}"));
     }
     if let Some(cpu_used) = cpu_used {
-        report.add_row("server processor", format!("{:.0} µs each", cpu_used * 1e6 / logged_in.max(1) as f64));
+        report.add_row("server CPU", format!("{:.0} µs per login", cpu_used * 1e6 / logged_in.max(1) as f64));
     }
     let resident = report.add_memory(target.process);
     report.set(
@@ -72,7 +76,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
     Ok(report)
 }
 
-/// How many connections answer a ping within 20 s.
+/// Pings all connections and returns the number of PONGs. Stops after `expected` PONGs or 20 s.
 fn count_pongs(net: &mut ConnPool, expected: u64) -> Result<u64, String> {
     net.ping_all();
     let (mut pongs, mut events, deadline) = (0, Vec::new(), Instant::now() + Duration::from_secs(20));

@@ -1,4 +1,4 @@
-//! The server under load: where it is, and how users get in.
+//! The server under test: its addresses and login settings, and the HTTP API calls that prepare a run.
 
 use super::webhook::WebhookReceiver;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -12,59 +12,60 @@ use super::net::ConnPool;
 use super::nodes::Nodes;
 use super::server::Process;
 
-/// Connections from one local address; beyond it the next of 127.0.0.x is used (a port is two bytes).
+/// The maximum number of connections per source IP. Ports are limited to 16 bits, so further loopback connections use
+/// the next address in 127.0.0.x.
 const CONNS_PER_SOURCE_IP: usize = 20_000;
 
-/// Connections to the API while a run is prepared.
+/// The number of concurrent HTTP API requests during setup.
 const API_THREADS: usize = 8;
-/// Members that one call adds to a group.
+/// The maximum number of members added to a group per API request.
 const MEMBERS_PER_CALL: usize = 1000;
 
-/// A server.
+/// The server or local cluster under test.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Where the clients connect.
+    /// The address that clients connect to.
     pub addr: SocketAddr,
-    /// The management API, if it was named.
+    /// The address of the HTTP API, or `None` if it was not given.
     pub http: Option<String>,
-    /// Where /metrics is.
+    /// The address that serves `/metrics`. `None` means the same as `http`.
     pub metrics: Option<String>,
-    /// The manager token, or nothing.
+    /// The manager token for the HTTP API. Empty if none was given.
     pub http_token: String,
-    /// Whether each user needs a token, which the API is asked to store.
+    /// If `true`, each user logs in with a token that is first set through the HTTP API.
     pub token_auth: bool,
-    /// Whether the clients speak WebSocket.
+    /// If `true`, clients connect over WebSocket instead of TCP.
     pub ws: bool,
-    /// The protocol version they offer.
+    /// The protocol version that clients offer in CONNECT.
     pub version: u8,
-    /// The server's process, if it is on this machine and was named.
+    /// The server's process, or `None` if it is remote or its PID is unknown.
     pub process: Option<Process>,
-    /// The receiver of its webhook, if the run has one.
+    /// The webhook receiver, if `--webhook` is set.
     pub webhook: Option<WebhookReceiver>,
-    /// All nodes, if it is a cluster of our own. `addr` and `http` are then those of the first.
+    /// The nodes of a local cluster, or `None` for a single server. If set, `addr` and `http` refer to the first node.
     pub nodes: Option<Nodes>,
 }
 
 impl Target {
-    /// The address that `text` stands for.
+    /// Resolves `host:port` to its first socket address.
     ///
     /// # Errors
-    /// It does not resolve.
+    /// Fails if `text` is malformed or does not resolve.
     pub fn resolve(text: &str) -> Result<SocketAddr, String> {
         let mut addrs = text.to_socket_addrs().map_err(|e| format!("--addr {text}: {e} (expected host:port)"))?;
         addrs.next().ok_or_else(|| format!("--addr {text} resolves to no address"))
     }
 
-    /// A client of the management API.
+    /// Returns an HTTP API client. `purpose` names the feature that needs the API in the error message.
     ///
     /// # Errors
-    /// Its address was not given.
+    /// Fails if the API address was not given.
     pub fn api(&self, purpose: &str) -> Result<Api, String> {
         let addr = self.http.as_deref().ok_or_else(|| format!("{purpose} needs the HTTP API: add --http host:port"))?;
         Ok(Api::new(addr).with_manager_token(&self.http_token))
     }
 
-    /// A client of each node's page of metrics, if it is known where that is.
+    /// Returns one client per node for reading `/metrics`, or `None` if the address is unknown.
     #[must_use]
     pub fn metrics(&self) -> Option<Vec<Api>> {
         let api = |addr: &String| Api::new(addr).with_manager_token(&self.http_token);
@@ -74,10 +75,11 @@ impl Target {
         })
     }
 
-    /// Gives each user the same token, through the API, where tokens are asked for; returns the token.
+    /// Sets the same random token for all `uids` through the HTTP API, and returns it. Returns an empty string without
+    /// any request if `token_auth` is `false`.
     ///
     /// # Errors
-    /// The API is not there, or refuses.
+    /// Fails if the API address is unknown or a request fails.
     pub fn set_tokens(&self, uids: &[String]) -> Result<String, String> {
         if !self.token_auth {
             return Ok(String::new());
@@ -88,10 +90,10 @@ impl Target {
         Ok(token)
     }
 
-    /// Makes each group, by its id, type and members.
+    /// Creates groups through the HTTP API. Each element of `groups` is (channel ID, channel type, member uids).
     ///
     /// # Errors
-    /// The API is not there, or refuses.
+    /// Fails if the API address is unknown or a request fails.
     pub fn create_groups(&self, groups: &[(String, u8, Vec<&str>)]) -> Result<(), String> {
         let purpose = "a workload with groups";
         self.post_all(purpose, "/channel", groups, |(id, kind, members)| {
@@ -106,7 +108,7 @@ impl Target {
         self.post_all(purpose, "/channel/subscriber_add", &requests, Value::clone)
     }
 
-    /// One POST for each of `items`, several at a time.
+    /// Sends one POST to `path` for each of `items`, from up to `API_THREADS` threads.
     fn post_all<T: Sync>(
         &self,
         purpose: &str,
@@ -124,7 +126,7 @@ impl Target {
         let chunk_size = items.len().div_ceil(API_THREADS).max(1);
         std::thread::scope(|scope| {
             let threads: Vec<_> = items.chunks(chunk_size).map(|chunk| scope.spawn(move || post(chunk))).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a caller panicked")?)
+            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "an API request thread panicked")?)
         })
     }
 
@@ -132,10 +134,10 @@ impl Target {
         self.http.as_deref().unwrap_or("?")
     }
 
-    /// Where clients connect, as GET /route of the API says.
+    /// Returns the TCP or WebSocket client address from `GET /route` on the API at `http`.
     ///
     /// # Errors
-    /// The API is not there, or names no address.
+    /// Fails if the request fails or the response has no usable address.
     pub fn route(http: &str, http_token: &str, ws: bool) -> Result<SocketAddr, String> {
         let response = Api::new(http)
             .with_manager_token(http_token)
@@ -144,11 +146,11 @@ impl Target {
         let name = if ws { "ws_addr" } else { "tcp_addr" };
         let json: Value = serde_json::from_str(&response).unwrap_or_default();
         let addr = json[name].as_str().filter(|addr| !addr.is_empty());
-        let addr = addr.ok_or_else(|| format!("GET /route at {http} names no {name}: add --addr host:port"))?;
+        let addr = addr.ok_or_else(|| format!("GET /route at {http} returned no {name}: add --addr host:port"))?;
         Target::resolve(addr.rsplit_once("//").map_or(addr, |(_, addr)| addr))
     }
 
-    /// The logins of `uids`, as apps, each with one device.
+    /// Returns a `Login` for each of `uids`, with one app device per user.
     pub fn logins<'a>(&self, uids: &'a [String], token: &'a str) -> impl Iterator<Item = Login> + 'a {
         let version = self.version;
         uids.iter().map(move |uid| Login {
@@ -159,10 +161,10 @@ impl Target {
         })
     }
 
-    /// Gives `uids` tokens where they need them, and connects them, in order.
+    /// Sets tokens for `uids` if required, and logs the users in, in order.
     ///
     /// # Errors
-    /// One of them cannot get in.
+    /// Fails if a token cannot be set or a login fails.
     pub fn log_in_all(&self, uids: &[String]) -> Result<ConnPool, String> {
         let token = self.set_tokens(uids)?;
         self.log_in(self.logins(uids, &token))
@@ -171,27 +173,28 @@ impl Target {
     pub(super) fn login_refused_message(&self, reason: wukong_proto::ReasonCode) -> String {
         let hint = match (reason, self.token_auth) {
             (wukong_proto::ReasonCode::AUTH_FAIL, false) => {
-                " (the server asks for tokens: add --token-auth --http host:port)"
+                " (the server requires tokens: add --token-auth --http host:port)"
             }
             _ => "",
         };
-        format!("the server refused a login: {reason}{hint}")
+        format!("the server rejected a login: {reason}{hint}")
     }
 
     pub(super) fn connect_error_message(addr: SocketAddr, no: usize, error: &std::io::Error) -> String {
         let hint = match error.kind() {
             std::io::ErrorKind::ConnectionRefused => {
-                ". Nothing listens there: start a server with `wukongim run`, or let this command start one: --self-host"
+                ". Start a server with `wukongim run`, or add --self-host to start a temporary one"
             }
             std::io::ErrorKind::AddrInUse | std::io::ErrorKind::AddrNotAvailable => {
-                ". The ports of this machine are used up: wait a minute, or use fewer connections"
+                ". This host has no free local ports: wait a minute, or use fewer connections"
             }
             _ => "",
         };
         format!("cannot connect to {addr} (connection {no}): {error}{hint}")
     }
 
-    /// On loopback the clients are spread over source addresses, for want of ports.
+    /// Returns the source address for connection `no`, or `None` to let the OS choose. Loopback connections are spread
+    /// over several source IPs to avoid running out of ports.
     pub(super) fn source_addr(&self, no: usize) -> Option<SocketAddr> {
         let block = no / CONNS_PER_SOURCE_IP;
         let needs_other_ip = self.addr.ip().is_loopback() && self.addr.is_ipv4() && block > 0;

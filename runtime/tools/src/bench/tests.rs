@@ -1,4 +1,4 @@
-//! The generator against a server that behaves, and against servers that do not.
+//! Tests the load generator against the fake server, with and without injected faults.
 
 use super::fake::{self, Fault};
 use std::ops::ControlFlow;
@@ -22,7 +22,7 @@ fn target(fault: Fault) -> Target {
     }
 }
 
-/// Only a test that fails waits so long.
+/// A generous timeout that only a failing test reaches.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn twenty_pairs(fault: Fault) -> ChannelLoad {
@@ -31,7 +31,7 @@ fn twenty_pairs(fault: Fault) -> ChannelLoad {
     ChannelLoad::start(&target(fault), messages, plan, 100).unwrap()
 }
 
-/// 20 pairs, 200 messages; returns the phase and the kinds of flaws.
+/// Runs 20 pairs with 200 measured messages. Returns the phase statistics and the kinds of violations found.
 fn run_pairs(fault: Fault) -> (PhaseStats, Vec<&'static str>) {
     let mut pairs = twenty_pairs(fault);
     let mut on_tick = |_: &ProgressTick| ControlFlow::Continue(());
@@ -59,21 +59,21 @@ fn correct_server_produces_results() {
 #[test]
 fn messages_due_during_generator_pause_are_sent_after_phase_end() {
     let mut pairs = twenty_pairs(Fault::None);
-    // Asked after one second. By the time it returns the phase is over, and more than a burst is due.
+    // The callback runs after one second. When it returns, the phase is over and more than one burst is overdue.
     let mut pause = |_: &ProgressTick| {
         std::thread::sleep(Duration::from_millis(500));
         ControlFlow::Continue(())
     };
     let phase = pairs.run(400.0, Duration::ZERO, Duration::from_millis(1_500), None, &mut pause).unwrap();
     assert_eq!(phase.sent, 600);
-    assert!(phase.send_lag.max() >= 490_000, "the pause is in the figures: {} µs", phase.send_lag.max());
+    assert!(phase.send_lag.max() >= 490_000, "the send delay should include the pause: {} µs", phase.send_lag.max());
 }
 
 #[test]
 fn faulty_server_produces_violations() {
     for (fault, expected) in [
         (Fault::NoAck, "no SENDACK"),
-        (Fault::TwoAcks, "second SENDACK"),
+        (Fault::TwoAcks, "duplicate SENDACK"),
         (Fault::NoDelivery, "acked but not delivered"),
         (Fault::TwoDeliveries, "delivered twice"),
         (Fault::Gap, "gap"),
@@ -90,10 +90,10 @@ fn refusal_is_reported_but_is_not_violation() {
     let (phase, violations) = run_pairs(Fault::RejectsSend);
     assert_eq!(violations, [""; 0]);
     assert_eq!(phase.refused.values().sum::<u64>(), 1);
-    assert!(saturate::failure_reason(&phase, true).unwrap().contains("refused"));
+    assert!(saturate::failure_reason(&phase, true).unwrap().contains("rejected"));
     let mut report = Report::new("pairs");
     report.add_phase(&phase);
-    assert!(report.text().contains("1 messages were refused"));
+    assert!(report.text().contains("1 messages were rejected"));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn sustained_rate_requires_low_latency_and_no_backlog() {
     assert!(reason.contains("outstanding"));
     let short = PhaseStats { sent: 1000, ..phase.clone() };
     let reason = saturate::failure_reason(&short, true).unwrap();
-    assert!(reason.contains("1000 due"));
+    assert!(reason.contains("1000 sent"));
     let mut slow = phase.clone();
     slow.recv.record_n(2 * saturate::P99_MAX_US, 100).expect("in range");
     let reason = saturate::failure_reason(&slow, true).unwrap();

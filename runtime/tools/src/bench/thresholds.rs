@@ -1,4 +1,5 @@
-//! The project's targets (docs/reference/benchmarks.md): each is for one set of parameters, and only such a run is judged by it.
+//! Compares results with the project's performance targets (docs/reference/benchmarks.md). Each target applies only to
+//! runs with the parameters for which it is defined.
 
 use serde_json::json;
 
@@ -6,14 +7,15 @@ use super::args::{Args, Workload};
 use super::phase::{Latency, PhaseStats};
 use super::report::{Report, Threshold::AtLeast, Threshold::AtMost};
 
-/// A rate of which this share arrives within the window was kept: the last messages due in it arrive after its end.
+/// The fraction of a target rate that must arrive within the measurement window. It is below 1 because the last
+/// messages of the window are acknowledged and delivered after the window ends.
 const RATE_TOLERANCE: f64 = 0.98;
 
 fn p99_ms(latency: &Latency) -> f64 {
     latency.value_at_quantile(0.99) as f64 / 1000.0
 }
 
-/// Workloads that keep a rate.
+/// Checks the targets of the constant-rate workloads.
 pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
     let acked = phase.acked_in_window as f64 / phase.seconds;
     let delivered = phase.delivered_in_window as f64 / phase.seconds;
@@ -31,11 +33,11 @@ pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
                 report.add_target("pairs at 5,000/s, SENDACK P50", p50, AtMost(2.0), "ms");
                 report.add_target("pairs at 5,000/s, SENDACK P99", p99_ms(&phase.ack), AtMost(10.0), "ms");
             }
-            // At low rates a message pays for wake-ups and syncs that many share at high ones.
+            // The CPU target applies only at high rates, where many messages share each wake-up and sync.
             let busy = (args.saturate || phase.rate >= 4_500.0) && phase.acked_in_window > 0;
             if let (Some(cpu), true) = (phase.server_cpu, busy) {
                 let cost = cpu * 1e6 / phase.acked_in_window as f64;
-                report.add_target("pairs cost", cost, AtMost(25.0), "processor seconds per million");
+                report.add_target("pairs cost", cost, AtMost(25.0), "CPU seconds per million messages");
             }
         }
         Workload::HotChannel if args.receivers() == 10 && (args.saturate || phase.rate >= 14_500.0) => {
@@ -67,7 +69,7 @@ pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
     }
 }
 
-/// `connect-storm`.
+/// Checks the login rate and failure targets of the `connect-storm` workload.
 pub fn check_storm(report: &mut Report, rate: Option<f64>, logins_per_second: f64, failures: u64, count: usize) {
     if rate.is_none_or(|rate| rate >= 3_000.0) {
         report.add_target("connect-storm", logins_per_second, AtLeast(3_000.0), "logins/s");
@@ -77,7 +79,7 @@ pub fn check_storm(report: &mut Report, rate: Option<f64>, logins_per_second: f6
     }
 }
 
-/// `offline-sync`.
+/// Checks the sync latency and paging time targets of the `offline-sync` workload.
 pub fn check_offline_sync(report: &mut Report, args: &Args, sync: &Latency, paged_seconds: f64) {
     if args.channels() >= 500 {
         report.add_target("offline-sync, 500 conversations, P99", p99_ms(sync), AtMost(50.0), "ms");
@@ -87,36 +89,36 @@ pub fn check_offline_sync(report: &mut Report, args: &Args, sync: &Latency, page
     }
 }
 
-/// `restart`.
+/// Checks the startup time target of the `restart` workload.
 pub fn check_restart(report: &mut Report, messages: u64, slowest_seconds: f64) {
     if messages >= 10_000_000 {
         report.add_target("restart, 10,000,000 messages, ready", slowest_seconds, AtMost(5.0), "s");
     }
 }
 
-/// `slow-readers`.
+/// Checks how much the RECV P99 of the other receivers grew in the `slow-readers` workload.
 pub fn check_slow_readers(report: &mut Report, growth_percent: f64) {
-    report.add_target("slow-readers, growth of the others' RECV P99", growth_percent, AtMost(20.0), "%");
+    report.add_target("slow-readers, RECV P99 increase for other receivers", growth_percent, AtMost(20.0), "%");
 }
 
-/// What the store holds after the stop, and what was written until shortly before it.
+/// Reports disk usage and write amplification, and checks their targets.
+///
+/// `bytes` is the size of the store after shutdown. `written` is the number of bytes written until just before it.
 pub fn check_disk(report: &mut Report, messages: u64, bytes: u64, written: Option<u64>, payload: usize) {
     let per_message = bytes as f64 / messages as f64;
-    report.add_row("disk", format!("{per_message:.0} bytes per message after the stop ({bytes} in all)"));
+    report.add_row("disk", format!("{per_message:.0} bytes per message after shutdown ({bytes} in total)"));
     report.set("disk_bytes_per_message", json!(bytes / messages));
     if let Some(written) = written {
         let write_amplification = written as f64 / bytes.max(1) as f64;
         let written_per_message = written / messages;
         report.add_row(
             "",
-            format!(
-                "{written_per_message} bytes written per message, {write_amplification:.2} per byte that is stored"
-            ),
+            format!("{written_per_message} bytes written per message, {write_amplification:.2} per stored byte"),
         );
         report.set("written_bytes", json!(written));
         report.set("written_bytes_per_stored", json!(write_amplification));
     }
-    // Below it, what every store holds counts for more than the messages.
+    // With fewer messages, the fixed overhead of the store dominates.
     if messages < 100_000 {
         return;
     }
@@ -141,7 +143,7 @@ mod tests {
         args: Args,
     }
 
-    /// Which targets a phase at `rate` is held against, and whether it met them.
+    /// Returns the name of each target that applies to a phase at `rate`, and whether the target was met.
     fn checked_targets(flags: &str, rate: f64, ack_ms: u64) -> Vec<(String, bool)> {
         let matches = <CommandLine as clap::CommandFactory>::command()
             .get_matches_from(["bench"].into_iter().chain(flags.split(' ')));

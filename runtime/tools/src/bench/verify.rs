@@ -1,4 +1,5 @@
-//! What the server stored, read back through POST /channel/messagesync: each accepted message once, without a gap.
+//! Reads channels back through `POST /channel/messagesync`, and checks that each accepted message is stored exactly
+//! once and that the seqs have no gaps.
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Api;
@@ -11,25 +12,28 @@ use super::target::Target;
 
 const PAGE_SIZE: u64 = 1000;
 
-/// What one channel must hold.
+/// The expected contents of one channel.
 #[derive(Clone, Debug)]
 pub struct ExpectedChannel {
-    /// Its number in the names of messages.
+    /// The channel index that is encoded in each `client_msg_no`.
     index: u32,
-    /// As its reader calls it.
+    /// The channel ID as seen by `reader`. In a person channel, this is the uid of the other user.
     channel: Text,
     channel_type: u8,
     reader: Text,
+    /// The name that identifies the channel in violations.
     name: String,
-    /// Messages sent, accepted, and refused with unknown outcome.
+    /// The number of messages sent.
     sent: u64,
+    /// The number of messages that the server accepted.
     accepted: u64,
+    /// The number of rejected messages that may have been stored anyway.
     uncertain: u64,
     senders: u64,
 }
 
 impl ExpectedChannel {
-    /// What `check` saw of `room`, number `index` of the run.
+    /// Builds the expected contents of channel `index` from the counts that `check` recorded.
     #[must_use]
     pub fn from_check(index: u32, spec: &ChannelSpec, check: &ChannelCheck) -> ExpectedChannel {
         let (accepted, uncertain) = check.accepted();
@@ -50,36 +54,37 @@ impl ExpectedChannel {
         }
     }
 
-    /// A channel of one writer whose `count` messages were all accepted.
+    /// Builds the expected contents of a channel with one sender whose `count` messages were all accepted.
     #[must_use]
     pub fn all_accepted(index: u32, spec: &ChannelSpec, count: u64) -> ExpectedChannel {
         let check = ChannelCheck::new(spec.send_channel_id.as_str().to_owned(), 1, 0);
         ExpectedChannel { sent: count, accepted: count, ..ExpectedChannel::from_check(index, spec, &check) }
     }
 
-    /// Id and type, as in the list of its reader's conversations.
+    /// Returns the (channel ID, channel type) under which the channel appears in the reader's conversation list.
     #[must_use]
     pub fn conversation_key(&self) -> (&str, u64) {
         (self.channel.as_str(), self.channel_type.into())
     }
 
-    /// The last message, as its name tells it. For a channel with one writer, and nothing refused.
+    /// Returns the (channel index, message number) of the last message. Valid only for a channel with one sender and no
+    /// rejected messages.
     #[must_use]
     pub fn last_message(&self) -> (u32, u64) {
         (self.index, self.sent.saturating_sub(1))
     }
 
-    /// How many messages of it were accepted.
+    /// Returns the number of messages that the server accepted in this channel.
     #[must_use]
     pub fn accepted(&self) -> u64 {
         self.accepted
     }
 }
 
-/// Pages through every channel; returns the number of messages found.
+/// Reads and checks all messages of every channel. Returns the number of messages read.
 ///
 /// # Errors
-/// The API is not there or does not answer as specified.
+/// Fails if an API request fails or its response is malformed.
 pub fn verify(
     target: &Target,
     messages: &MessageFactory,
@@ -105,10 +110,10 @@ pub fn verify(
     Ok(total)
 }
 
-/// Reads one message of every channel: that with the seq that the last one must have; and that none comes after it.
+/// Checks that the last accepted message of each channel is stored at the expected seq, and that none follows it.
 ///
 /// # Errors
-/// The API is not there or does not answer as specified.
+/// Fails if an API request fails or its response is malformed.
 pub fn verify_last_messages(
     target: &Target,
     messages: &MessageFactory,
@@ -122,14 +127,15 @@ pub fn verify_last_messages(
         let found =
             rows.iter().map(|row| messages.parse_client_msg_no(row["client_msg_no"].as_str().unwrap_or("").as_bytes()));
         if !found.eq(last.map(|no| Some((expected.index, no)))) {
-            violations
-                .add("stored: end", || format!("{}: message {last:?} must be the last, not {rows:?}", expected.name));
+            violations.add("stored: wrong last message", || {
+                format!("{}: expected message {last:?} to be the last, got {rows:?}", expected.name)
+            });
         }
     }
     Ok(())
 }
 
-/// Up to `limit` messages from seq `from` on, and whether there are more.
+/// Reads up to `limit` messages, starting at seq `from`. Also returns whether more messages follow.
 fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u64) -> Result<(Vec<Value>, bool), String> {
     let body = json!({
         "login_uid": expected.reader.as_str(), "channel_id": expected.channel.as_str(),
@@ -139,14 +145,15 @@ fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u64) -> Re
     let more = page["more"] == 1;
     match page["messages"].take() {
         Value::Array(rows) => Ok((rows, more)),
-        _ => Err(format!("POST /channel/messagesync answered without messages: {page}")),
+        _ => Err(format!("POST /channel/messagesync returned no `messages` array: {page}")),
     }
 }
 
+/// Checks the stored messages of one channel as they are read in seq order.
 struct ChannelVerifier<'a> {
     expected: &'a ExpectedChannel,
     next_seq: u64,
-    /// By sender: the number that its next message has at least.
+    /// For each sender, the lowest message number that its next stored message may have.
     next_no: Vec<u64>,
     count: u64,
 }
@@ -160,7 +167,7 @@ impl ChannelVerifier<'_> {
         let expected = self.expected;
         let (name, seq) = (row["client_msg_no"].as_str().unwrap_or(""), row["message_seq"].as_u64().unwrap_or(0));
         if seq != self.next_seq {
-            violations.add("stored: gap", || format!("{}: seq {seq} where {} belongs", expected.name, self.next_seq));
+            violations.add("stored: gap", || format!("{}: got seq {seq}, expected {}", expected.name, self.next_seq));
         }
         match messages.parse_client_msg_no(name.as_bytes()) {
             Some((index, no)) if index == expected.index && no < expected.sent => {

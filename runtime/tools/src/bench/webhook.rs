@@ -1,4 +1,4 @@
-//! A receiver of `msg.notify` beside a run, to measure what webhooks cost the server.
+//! A minimal `msg.notify` webhook receiver that runs inside the load generator, to measure the cost of webhooks.
 
 use super::report::Report;
 use serde_json::json;
@@ -8,33 +8,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// After a run the server has told all that it will when nothing came for so long.
+/// How long to wait without a new notification before assuming that the server will send no more.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the count is looked at meanwhile.
+/// How often the received count is checked while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Nobody listens there, and no outgoing connection is given that port.
+/// An address that refuses connections. Port 1 has no listener and is never assigned as an ephemeral port.
 const UNREACHABLE_ADDR: &str = "127.0.0.1:1";
-/// Bytes of a call that are read.
+/// The maximum number of bytes read per request.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
 
-/// How the receiver does.
+/// The behavior of the webhook receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WebhookMode {
-    /// It answers at once, and counts
+    /// Respond immediately and count the messages
     Accepting,
-    /// It refuses connections
+    /// Refuse all connections
     Dead,
 }
 
-/// See the module. Its threads end with the process.
+/// An HTTP server that counts the messages in `msg.notify` calls. Its threads run until the process exits.
 #[derive(Clone, Debug)]
 pub struct WebhookReceiver {
     addr: String,
+    /// The listening socket, or `None` with `WebhookMode::Dead`.
     listener: Option<Arc<TcpListener>>,
+    /// The number of messages received. One call can contain several.
     received: Arc<AtomicU64>,
 }
 
 impl WebhookReceiver {
+    /// Creates a receiver. With `WebhookMode::Accepting`, binds a free loopback port.
     pub fn bind(kind: WebhookMode) -> io::Result<Self> {
         let listener = (kind == WebhookMode::Accepting).then(|| TcpListener::bind("127.0.0.1:0")).transpose()?;
         let addr = listener.as_ref().map(TcpListener::local_addr).transpose()?;
@@ -42,12 +45,12 @@ impl WebhookReceiver {
         Ok(Self { addr, listener: listener.map(Arc::new), received: Arc::default() })
     }
 
-    /// What makes a server call it.
+    /// Returns the `wukongim run` arguments that send `msg.notify` events to this receiver.
     pub fn server_args(&self) -> [String; 2] {
         [format!("--webhook-http-addr=http://{}", self.addr), "--webhook-focus-events=msg.notify".to_owned()]
     }
 
-    /// Begins to answer, on the processors of the calling thread.
+    /// Starts serving on background threads, which inherit the CPU affinity of the calling thread.
     pub fn serve(&self) {
         let (Some(listener), received) = (self.listener.clone(), self.received.clone()) else { return };
         std::thread::spawn(move || {
@@ -58,7 +61,7 @@ impl WebhookReceiver {
         });
     }
 
-    /// Waits until so many messages were told, or no more come. Returns how many were.
+    /// Waits until the total received reaches `messages`, or nothing arrives for `IDLE_TIMEOUT`. Returns the total.
     pub fn wait_for(&self, messages: u64) -> u64 {
         let (mut received, mut last_progress_at) = (self.received.load(Ordering::Relaxed), Instant::now());
         while self.listener.is_some() && received < messages && last_progress_at.elapsed() < IDLE_TIMEOUT {
@@ -70,7 +73,7 @@ impl WebhookReceiver {
         received
     }
 
-    /// Waits for what is still owed, and says how much was told.
+    /// Waits for pending notifications, and adds the received count to `report`. Missing messages are a violation.
     pub fn report(&self, report: &mut Report) {
         if self.listener.is_none() {
             report.add_row("webhook", "dead");
@@ -81,7 +84,7 @@ impl WebhookReceiver {
         let received = self.wait_for(accepted);
         report.add_row(
             "webhook",
-            format!("told of {received} messages, {} of them after the load", received - received_during_load),
+            format!("received {received} messages, {} of them after the load", received - received_during_load),
         );
         report.set(
             "webhook",
@@ -93,12 +96,13 @@ impl WebhookReceiver {
             report.add_violation(
                 "webhook: not delivered",
                 accepted - received,
-                format!("the webhook heard of {received} of {accepted} messages"),
+                format!("the webhook received {received} of {accepted} messages"),
             );
         }
     }
 }
 
+/// Responds to each request with 204, and counts the messages in its body by their `message_idstr` fields.
 fn handle_connection(mut stream: &TcpStream, received: &AtomicU64) -> io::Result<()> {
     let (mut reader, mut text, mut length) = (BufReader::new(stream).take(REQUEST_BYTES_MAX), String::new(), 0);
     while reader.read_line(&mut text)? > 0 {

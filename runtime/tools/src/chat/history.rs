@@ -1,4 +1,5 @@
-//! Earlier messages of a conversation, asked from the HTTP API.
+//! Fetches earlier messages from the HTTP API, tracks which seqs the chat has seen, and formats messages for the
+//! terminal.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -6,33 +7,35 @@ use wukong_client::{Api, ApiError, Channel, HistoryRange, Page};
 
 use super::Args;
 
-/// Messages, oldest first.
+/// Fetches up to `limit` messages of a channel, oldest first.
 ///
 /// # Errors
-/// The API is not there or does not answer as specified.
+/// Fails if the API is unreachable, rejects the request, or returns an invalid response.
 pub async fn fetch_page(args: &Args, channel: &Channel, range: HistoryRange, limit: u32) -> Result<Page, ApiError> {
     let api = Api::new(&args.http).with_manager_token(&args.manager_token);
     api.history(&args.uid, channel, range, limit).await
 }
 
-/// Which messages of the conversation have been dealt with, by their seq.
+/// The seqs of the conversation that the chat has already handled.
 #[derive(Debug, Default)]
 pub struct SeenSeqs {
-    /// All up to this one.
+    /// All seqs up to and including this one have been handled.
     pub watermark: u64,
-    /// And these behind a gap.
+    /// The handled seqs that follow a gap after the watermark.
     above_watermark: BTreeSet<u64>,
 }
 
 impl SeenSeqs {
-    /// False if it was seen before. A message that is not stored has the seq 0, and is always new.
+    /// Marks `seq` as seen. Returns `false` if it was already seen.
+    ///
+    /// Messages that are not stored have seq 0 and always count as new.
     pub fn insert(&mut self, seq: u64) -> bool {
         let is_new = seq == 0 || (seq > self.watermark && self.above_watermark.insert(seq));
         self.advance_to(self.watermark);
         is_new
     }
 
-    /// Nothing more is expected up to `seq`.
+    /// Marks all seqs up to and including `seq` as seen.
     pub fn advance_to(&mut self, seq: u64) {
         self.watermark = self.watermark.max(seq);
         while let Some(first) = self.above_watermark.first().copied().filter(|first| *first <= self.watermark + 1) {
@@ -42,7 +45,7 @@ impl SeenSeqs {
     }
 }
 
-/// The text of a payload; whatever else it is, as far as it can be shown.
+/// Returns the `content` field of a JSON payload, or else the whole payload as text. The result is safe to print.
 #[must_use]
 pub fn payload_text(payload: &[u8]) -> String {
     let text = match serde_json::from_slice::<Value>(payload) {
@@ -55,13 +58,13 @@ pub fn payload_text(payload: &[u8]) -> String {
     sanitize(&text)
 }
 
-/// Nobody else may steer our terminal.
+/// Replaces control characters with spaces, so that other users cannot send escape sequences to the terminal.
 #[must_use]
 pub fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The time of day in UTC.
+/// Formats a Unix time in seconds as `HH:MM:SS` in UTC.
 #[must_use]
 pub fn format_time(at: i64) -> String {
     let second = at.rem_euclid(86_400);

@@ -1,4 +1,4 @@
-//! `wukongim chat`: two people talk in two terminals, and see when the server has a message safely.
+//! `wukongim chat`: a chat client for the terminal that shows when the server has stored each message.
 
 mod history;
 mod session;
@@ -10,43 +10,47 @@ use std::time::Duration;
 use session::{ChatSession, InputLine};
 use tokio::sync::mpsc;
 
-/// Talks to one person (or a group) from the terminal
+/// Chat with a user or a group from the terminal
 ///
 /// In one terminal:      wukongim chat --uid alice --to bob
-/// In another one:       wukongim chat --uid bob --to alice
+/// In another terminal:  wukongim chat --uid bob --to alice
 ///
-/// Each line typed is a message. "(seq 5 ✓)" says that the server stored it as the fifth of this conversation: it will
-/// be neither lost nor doubled. When the connection breaks, the chat connects again and sends what was not confirmed
-/// once more; the server recognises it. What was written meanwhile is shown then.
-/// /quit, or the end of input (Ctrl-D), ends the chat.
+/// Each line that you type is sent as a message. "(seq 5 ✓)" means that the server has stored it as message 5 of the
+/// conversation, so it will not be lost or duplicated.
+///
+/// If the connection is lost, the chat reconnects, resends unconfirmed messages (the server discards duplicates), and
+/// shows the messages that you missed.
+///
+/// Type /quit or press Ctrl-D to exit.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// Who you are
+    /// Your user ID
     #[arg(long)]
     pub uid: String,
 
-    /// Whom you talk to
+    /// The user or group to chat with
     #[arg(long)]
     pub to: String,
 
-    /// --to names a group, which exists and has you as a member
+    /// Treat --to as a group ID. The group must exist and you must be a member
     #[arg(long)]
     pub group: bool,
 
-    /// Where the server takes clients
+    /// The server's TCP address for clients
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5100")]
     pub addr: String,
 
-    /// Its HTTP API, for the last messages at the start and those that were missed
+    /// The server's HTTP API, used to fetch recent and missed messages
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     pub http: String,
 
-    /// Your token, where the server asks for one (POST /user/token stores it, unless your back end checks tokens)
+    /// Your login token, if the server requires one. Register it with POST /user/token, unless your backend checks
+    /// tokens
     #[arg(long, default_value = "", hide_default_value = true)]
     pub token: String,
 
-    /// The manager token, where the HTTP API asks for one: only with it the last messages are shown
+    /// The manager token, if the HTTP API requires one. It is needed to show recent and missed messages
     #[arg(
         long,
         value_name = "TOKEN",
@@ -57,16 +61,19 @@ pub struct Args {
     )]
     pub manager_token: String,
 
-    /// How many of the last messages to show at the start
+    /// The number of recent messages to show at startup
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub history: u32,
 
-    /// Stay this long after the end of input, to see answers (for scripts)
+    /// How long to wait for incoming messages after the end of input (useful in scripts)
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     pub linger: u64,
 }
 
-/// Runs the chat until its user leaves. Code 0: everything sent was confirmed; 1: not; 2: it never began.
+/// Runs the chat until the user exits.
+///
+/// The exit code is 0 if the server responded to every message, 1 if messages remain unconfirmed or the server ended
+/// the session, and 2 if the chat could not start.
 #[must_use]
 pub fn run(args: &Args) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -79,7 +86,7 @@ pub fn run(args: &Args) -> ExitCode {
             Err(reason) => return fail(2, &reason),
         };
         let (lines, mut input) = mpsc::unbounded_channel();
-        // A thread that waits for the terminal ends with the process.
+        // This thread may block on stdin forever, so it is not joined. It ends with the process.
         std::thread::spawn(move || read_lines(io::stdin().lock(), &lines));
         match session.run(&mut input, Duration::from_secs(args.linger)).await {
             Ok(()) => ExitCode::SUCCESS,
@@ -93,6 +100,7 @@ fn fail(code: u8, reason: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
+/// Sends each non-empty line of `input` to `lines`, and then [`InputLine::End`] at `/quit` or the end of input.
 fn read_lines(input: impl BufRead, lines: &mpsc::UnboundedSender<InputLine>) {
     for line in input.split(b'\n') {
         let Ok(line) = line else { break };

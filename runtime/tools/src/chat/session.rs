@@ -1,4 +1,5 @@
-//! The conversation itself: what is typed goes out, what comes in is shown. The client connects again and repeats by itself.
+//! The chat's event loop: sends the lines that the user types and prints incoming messages. The client library handles
+//! reconnecting and resending.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -15,20 +16,23 @@ use wukong_client::{
 
 use super::Args;
 use super::history::{self, SeenSeqs, format_time, payload_text, sanitize};
+use crate::pluralize;
 
-/// After the end of input, confirmations are waited for this long.
+/// How long to wait for outstanding confirmations after the end of input.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
-/// Messages that are asked for at once after a gap.
+/// The number of messages per request when fetching missed messages.
 const PAGE_SIZE: u32 = 100;
 
-/// What the person at the terminal did.
+/// An input event from the terminal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InputLine {
+    /// A line to send as a message.
     Text(String),
+    /// The user typed `/quit`, or the input ended.
     End,
 }
 
-/// A conversation.
+/// A connected chat with one user or group. Its output is written to `W`.
 pub struct ChatSession<'a, W> {
     args: &'a Args,
     channel: Channel,
@@ -36,19 +40,20 @@ pub struct ChatSession<'a, W> {
     client: Client,
     inbox: Inbox,
     connected: bool,
-    /// What was typed and is not confirmed, by number: its `client_msg_no`, and its text.
+    /// The `client_msg_no` and text of each unconfirmed message, by input line number.
     pending: BTreeMap<u64, (String, String)>,
-    /// None: the API did not tell where the conversation stood at the start.
+    /// `None` if the conversation's last seq could not be fetched at startup.
     seen: Option<SeenSeqs>,
+    /// The sends in flight. Each task returns its key in `pending` and its result.
     results: JoinSet<(u64, Result<Receipt, SendError>)>,
     typed_count: u64,
 }
 
 impl<'a, W: Write> ChatSession<'a, W> {
-    /// Connects, and shows the last messages.
+    /// Connects to the server and prints the most recent messages.
     ///
     /// # Errors
-    /// There is no server, or it says no; the text says what to do.
+    /// Fails if the server is unreachable or rejects the login. The message says what to do.
     pub async fn connect(args: &'a Args, out: W) -> Result<ChatSession<'a, W>, String> {
         let login = Login {
             token: args.token.clone(),
@@ -76,7 +81,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
         let Args { uid, to, addr, .. } = self.args;
         let encryption = if self.client.is_encrypted() { "encrypted" } else { "NOT encrypted" };
         self.print_line(&format!(
-            "-- you are {uid}, talking to {to} through {addr} ({encryption}); /quit or Ctrl-D ends; times are UTC"
+            "-- you are {uid}, talking to {to} via {addr} ({encryption}); type /quit or press Ctrl-D to exit; times \
+             are in UTC"
         ));
         let last = history::fetch_page(self.args, &self.channel, HistoryRange::Newest, self.args.history.max(1)).await;
         if let Ok(page) = &last {
@@ -93,22 +99,25 @@ impl<'a, W: Write> ChatSession<'a, W> {
                     let (at, text) = (format_time(message.timestamp), payload_text(&message.payload));
                     self.print_line(&format!("{at} {from} (seq {}): {text}", message.message_seq));
                 }
-                self.print_line("-- so far");
+                self.print_line("-- end of history");
             }
-            Err(error) => self.print_line(&format!("-- earlier messages cannot be shown: {}: {error}", self.args.http)),
+            Err(error) => {
+                self.print_line(&format!("-- failed to fetch earlier messages from {}: {error}", self.args.http))
+            }
         }
     }
 
     fn print_line(&mut self, line: &str) {
-        // A reader that went away is noticed by the shell.
+        // Ignore write errors: if the reader of a pipe has exited, the shell reports that.
         let _ = writeln!(self.out, "{line}");
         let _ = self.out.flush();
     }
 
-    /// Talks until the person leaves, then waits for what is not confirmed, and lingers.
+    /// Runs the chat until the input ends. Then waits for outstanding confirmations, and keeps printing incoming
+    /// messages until `linger` has passed since the end of input.
     ///
     /// # Errors
-    /// Messages remain without confirmation, or the server does not want this user any more.
+    /// Fails if messages remain unconfirmed, or if the server ends the session.
     pub async fn run(&mut self, input: &mut UnboundedReceiver<InputLine>, linger: Duration) -> Result<(), String> {
         let mut input_ended_at: Option<Instant> = None;
         loop {
@@ -132,15 +141,15 @@ impl<'a, W: Write> ChatSession<'a, W> {
     fn unconfirmed_error(&self) -> String {
         let list: Vec<&str> = self.pending.values().map(|(_, text)| text.as_str()).collect();
         format!(
-            "{} messages were not confirmed, so it is unknown whether they arrived: {}",
-            list.len(),
+            "no confirmation for {}; delivery status is unknown: {}",
+            pluralize(list.len() as u64, "message"),
             list.join(" / ")
         )
     }
 
     fn on_text(&mut self, text: String) {
         if !self.connected {
-            self.print_line("-- kept until the server is back");
+            self.print_line("-- not connected; the message will be sent after reconnecting");
         }
         self.typed_count += 1;
         let (no, client, draft) = (self.typed_count, self.client.clone(), Draft::text(&self.channel, &text));
@@ -149,7 +158,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
     }
 
     fn on_result(&mut self, no: u64, result: Result<Receipt, SendError>) {
-        // The notice that follows tells why.
+        // A `Notification::Ended` follows and reports the reason.
         if matches!(result, Err(SendError::Ended(_))) {
             return;
         }
@@ -159,7 +168,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
                 self.mark_seen(receipt.message_seq);
                 self.print_line(&format!("you (seq {} ✓): {text}", receipt.message_seq));
             }
-            Err(SendError::Refused(reason)) => self.print_line(&format!("-- refused ({reason}): {text}")),
+            Err(SendError::Refused(reason)) => self.print_line(&format!("-- message rejected ({reason}): {text}")),
             Err(error) => self.print_line(&format!("-- {error}: {text}")),
         }
     }
@@ -172,15 +181,15 @@ impl<'a, W: Write> ChatSession<'a, W> {
             }
             Some(Notification::Disconnected(reason)) => {
                 self.connected = false;
-                self.print_line(&format!("-- the server is gone ({reason}); connecting again"));
+                self.print_line(&format!("-- connection lost ({reason}); reconnecting"));
             }
             Some(Notification::Connected) => {
                 self.connected = true;
                 let resend_note = match self.pending.len() {
                     0 => String::new(),
-                    count => format!("; sending {count} unconfirmed messages again"),
+                    count => format!("; resending {}", pluralize(count as u64, "unconfirmed message")),
                 };
-                self.print_line(&format!("-- connected again{resend_note}"));
+                self.print_line(&format!("-- reconnected{resend_note}"));
                 self.catch_up().await;
             }
             Some(Notification::Missed) => self.catch_up().await,
@@ -193,16 +202,16 @@ impl<'a, W: Write> ChatSession<'a, W> {
         Ok(())
     }
 
-    /// Shows what was written and did not come: the server pushes only to those who are there.
+    /// Fetches and prints missed messages. The server pushes messages only to connected clients.
     async fn catch_up(&mut self) {
-        let unknown = "-- what was written meanwhile cannot be shown";
+        let notice = "-- cannot fetch missed messages";
         while let Some(from) = self.seen.as_ref().map(|seen| seen.watermark + 1) {
             let page = match history::fetch_page(self.args, &self.channel, HistoryRange::From(from), PAGE_SIZE).await {
                 Ok(page) => page,
-                Err(error) => return self.print_line(&format!("{unknown}: {}: {error}", self.args.http)),
+                Err(error) => return self.print_line(&format!("{notice} from {}: {error}", self.args.http)),
             };
             for message in &page.messages {
-                // One's own is shown with its confirmation.
+                // The user's own pending messages are printed when they are confirmed.
                 if !self.pending.values().any(|(no, _)| *no == message.client_msg_no) {
                     self.on_message(message);
                 }
@@ -212,9 +221,10 @@ impl<'a, W: Write> ChatSession<'a, W> {
                 _ => return,
             }
         }
-        self.print_line(&format!("{unknown} without the HTTP API (--http, --manager-token)"));
+        self.print_line(&format!("{notice} without the HTTP API; check --http and --manager-token"));
     }
 
+    /// Marks `seq` as seen. Returns `true` if the message is new or if seqs are not tracked.
     fn mark_seen(&mut self, seq: u64) -> bool {
         self.seen.as_mut().is_none_or(|seen| seen.insert(seq))
     }
@@ -223,7 +233,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
         let from = if message.from.is_empty() { "system" } else { &message.from };
         let is_current_channel = message.channel == self.channel;
         let is_shown = match message.is_command {
-            // Their seqs are not the conversation's, and the client drops repeats by their id. Unstored ones say "typing" and the like.
+            // Commands have their own seqs, and the client already drops duplicates by message ID. Commands that are
+            // not stored (seq 0), such as typing indicators, are hidden.
             true => message.message_seq > 0,
             false => !is_current_channel || self.mark_seen(message.message_seq),
         };
@@ -231,7 +242,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
             return;
         }
         let sender_label = match (is_current_channel, from == self.args.uid) {
-            (true, true) => "you, elsewhere".to_owned(),
+            (true, true) => "you, on another device".to_owned(),
             (true, false) => from.to_owned(),
             (false, _) => format!("{from}, in another chat ({})", message.channel.id),
         };
@@ -241,27 +252,32 @@ impl<'a, W: Write> ChatSession<'a, W> {
     }
 }
 
+/// Formats a connection error with a hint on how to fix it.
 fn connect_error_message(args: &Args, error: &ConnectError) -> String {
     let hint = match error {
         ConnectError::Unreachable(_) => {
-            "\nIs a server running? In another terminal: wukongim run\nSomewhere else: --addr HOST:PORT".to_owned()
+            "\nIs the server running? Start it in another terminal: wukongim run\nTo use a different address, pass \
+             --addr HOST:PORT."
+                .to_owned()
         }
         ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
             let advice = match args.token.is_empty() {
-                true => "The server asks for tokens: add --token SECRET.",
-                false => "The server does not take this token for this user. Its log may say why.",
+                true => "The server requires a token: pass --token SECRET.",
+                false => "The server rejected this token for this user. Check the server log for the reason.",
             };
             format!(
-                "\n{advice}\nIf it has a token check (tokenCheck), only a token that your back end accepts will do. \
-                 Otherwise store one:\n  curl -d '{{\"uid\":\"{}\",\"token\":\"SECRET\",\"device_flag\":0}}' http://{}/user/token\n\
-                 A server with a manager token wants it there, too: curl -H 'token: MANAGER-TOKEN' ...",
+                "\n{advice}\nIf the server uses tokenCheck, the token must be one that your backend accepts. \
+                 Otherwise, register a token:\n  curl -d '{{\"uid\":\"{}\",\"token\":\"SECRET\",\"device_flag\":0}}' \
+                 http://{}/user/token\n\
+                 If the server has a manager token, add: -H 'token: MANAGER-TOKEN'",
                 args.uid, args.http
             )
         }
         ConnectError::Protocol(_) => "\nIs this the TCP port of a WuKongIM server (5100 by default)?".to_owned(),
         ConnectError::ClosedWithoutResponse | ConnectError::TimedOut => format!(
-            "\nIs it ready? It says why not: curl http://{}/readyz\nA node that reaches no majority of its cluster lets nobody in; \
-             try another one with --addr.",
+            "\nCheck whether the server is ready: curl http://{}/readyz\nA node that cannot reach a majority of its \
+             cluster accepts no logins; \
+             try another node with --addr.",
             args.http
         ),
         _ => String::new(),

@@ -1,10 +1,11 @@
-//! Two people and a server of the tests.
+//! Tests of the chat against a fake server.
 
 use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::bench::fake::{self, Fault};
 
+/// Captures the output of a chat.
 #[derive(Clone, Default)]
 struct Screen(Arc<Mutex<Vec<u8>>>);
 
@@ -42,7 +43,7 @@ fn args(addr: &str, uid: &str, to: &str) -> Args {
         to: to.into(),
         group: false,
         addr: addr.into(),
-        // Port 1: nobody.
+        // Nothing listens on port 1, so history requests fail.
         http: "127.0.0.1:1".into(),
         token: String::new(),
         history: 20,
@@ -61,7 +62,7 @@ async fn two_users_exchange_messages() {
         })
     };
     screen.wait_for("you are bob").await;
-    screen.wait_for("earlier messages cannot be shown").await;
+    screen.wait_for("failed to fetch earlier messages").await;
 
     let (alice, (piped, mut input)) = (Screen::default(), mpsc::unbounded_channel());
     read_lines(&b"hello bob\n\n  \nsecond\n/quit\nnever\n"[..], &piped);
@@ -83,8 +84,8 @@ async fn unconfirmed_messages_are_resent_after_reconnect() {
     let alice_args = args(&addr, "alice", "bob");
     ChatSession::connect(&alice_args, screen.clone()).await.unwrap().run(&mut input, Duration::ZERO).await.unwrap();
     let text = screen.text();
-    assert!(text.contains("-- the server is gone"), "{text}");
-    assert!(text.contains("unconfirmed messages again"), "{text}");
+    assert!(text.contains("-- connection lost"), "{text}");
+    assert!(text.contains("-- reconnected; resending"), "{text}");
     assert!(text.contains("✓): line 100\n"), "{text}");
 }
 

@@ -1,28 +1,32 @@
-//! Sizes, counts and times of an import.
+//! Limits and delays of the import.
 
 use std::time::Duration;
 
-/// Rows of a listing that the old server is asked for at once.
+/// The number of rows per request when reading a listing from the source server.
 pub const PAGE_ROWS: usize = 500;
-/// The same where all of a page were made at the same time, so that no next page can be named.
+/// The maximum page size of a listing. Listings are paginated by creation time, so the page must grow if all its rows
+/// have the same creation time.
 pub const PAGE_ROWS_MAX: usize = 128_000;
-/// Uids of a list that are read or changed at the new server at once.
+/// The number of uids per request when reading or changing a list on the target server.
 pub const UIDS_PER_CALL: usize = 5_000;
-/// Read positions that are compared at once: their newest messages fit one answer, however long they are.
+/// The number of read positions that are compared per request. The response includes the newest message of each
+/// channel, and this many messages of any size fit in one response.
 pub const POSITIONS_PER_CALL: usize = 50;
-/// Seqs in a row that the old server may lack.
+/// The maximum gap between consecutive seqs of a channel on the source server.
 pub const SEQ_GAP_MAX: u64 = 100_000;
-/// People or channels that are worked on at once.
+/// The maximum value of `--jobs`: the number of users or channels that are processed concurrently.
 pub const JOBS_MAX: i64 = 128;
-/// Before a call is made again; it doubles.
+/// The delay before the first retry. It doubles after each attempt.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The longest of these pauses.
+/// The maximum delay between retries.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// When healthy servers have refused so many people or channels in a row, these are not to blame.
+/// The import stops if healthy servers reject more than this many users or channels in a row, because the cause is then
+/// unlikely to be the data.
 pub const CONSECUTIVE_REFUSALS_MAX: usize = 20;
-/// Problems that are noted of one person or channel in one step.
+/// The maximum number of problems that are recorded per user or channel in one stage.
 pub const PROBLEMS_MAX: usize = 20;
-/// How often progress is written where there is no terminal for a bar.
+/// The interval between progress lines when there is no terminal for a progress bar.
 pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(10);
-/// A message that expires within so many seconds may be gone by the new server's clock.
+/// The allowed clock skew. A message that expires within this many seconds may already have expired on the target
+/// server, so it is not compared.
 pub const CLOCK_SKEW_SECONDS: u64 = 60;

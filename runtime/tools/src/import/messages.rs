@@ -1,4 +1,4 @@
-//! The messages of one channel.
+//! Copies the messages of one channel to the target server and compares them with the source.
 
 use super::limits;
 use super::model::{Channel, Message};
@@ -21,7 +21,9 @@ impl Worker<'_> {
         Ok(self.target.get::<MaxSeqResponse>(&format!("/channel/max_message_seq?{}", channel.query()))?.message_seq)
     }
 
-    /// How far the channel is copied, provided that what it ends with came from the old server.
+    /// Returns the seq up to which the channel has been copied, or 0 if it is empty on the target.
+    ///
+    /// Fails if the target's last message did not come from the source.
     fn last_copied_seq(&self, channel: &Channel) -> Result<u64> {
         let last = self.target_last_seq(channel)?;
         if last == 0 {
@@ -31,16 +33,17 @@ impl Worker<'_> {
             channel.read_messages(&self.source.0, last, 1)?.pop(),
             channel.read_messages(&self.target, last, 1)?.pop(),
         );
-        // One that has expired cannot be compared.
+        // The target hides expired messages, so an expired message cannot be compared.
         if old.is_some_and(|old| new.is_none_or(|new| new.message_id == old.message_id)) {
             return Ok(last);
         }
         Err(Error::Unimportable(format!(
-            "the new server has a message {last} of its own there; import into a server that nobody writes to yet"
+            "message {last} on the target server did not come from the source; import into a server that has not been \
+             written to"
         )))
     }
 
-    /// Returns the last seq.
+    /// Copies the messages that the target does not have yet. Returns the last seq of the channel.
     pub fn copy_messages(&mut self, channel: &Channel) -> Result<u64> {
         let mut last = self.last_copied_seq(channel)?;
         self.progress.add(last);
@@ -51,7 +54,7 @@ impl Worker<'_> {
             }
             let (mut batch, mut bytes) = (Vec::new(), 0);
             for old in page {
-                // First, because a later run begins behind the messages that are stored.
+                // Copy the events first, because a later run resumes after the last stored message.
                 self.copy_events(channel, &old)?;
                 for seq in last + 1..=old.message_seq {
                     let is_importable = seq == old.message_seq && old.is_within_limits();
@@ -69,17 +72,22 @@ impl Worker<'_> {
         }
     }
 
+    /// Copies the streamed content of a message. If the target rejects it, records a problem and continues.
     fn copy_events(&mut self, channel: &Channel, message: &Message) -> Result<()> {
         match message.events(channel).iter().try_for_each(|event| self.target.post_ok("/message/event", event)) {
             Err(Error::Refused(reason) | Error::Unimportable(reason)) => {
-                self.add_problem(format!("message {} lacks what was streamed: {reason}", message.message_seq));
+                self.add_problem(format!(
+                    "failed to copy the streamed content of message {}: {reason}",
+                    message.message_seq
+                ));
                 Ok(())
             }
             result => result,
         }
     }
 
-    /// A stream may have ended since its message was copied. Returns whether that was the whole difference.
+    /// Copies a message's stream again, because the stream may have ended after the first copy. Returns `true` if the
+    /// message is now equal on both servers.
     fn catch_up_stream(&mut self, channel: &Channel, old: &Message) -> Result<bool> {
         if !old.is_streamed() {
             return Ok(false);
@@ -88,7 +96,10 @@ impl Worker<'_> {
         Ok(channel.read_messages(&self.target, old.message_seq, 1)?.iter().any(|new| new.content() == old.content()))
     }
 
-    /// Of an attempt that failed the first messages may be stored, or be stored later: the server takes each seq once.
+    /// Appends a batch of messages on the target, with retries.
+    ///
+    /// A failed attempt may have stored the first messages of the batch, or may still store them later. A retry skips
+    /// the stored messages, and the target accepts each seq only once, so no duplicates are created.
     fn append(&self, channel: &Channel, batch: &[Message]) -> Result<()> {
         let mut is_retry = false;
         self.target.with_retries(ROUTE, |api| {
@@ -102,7 +113,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Reads every message from both servers.
+    /// Reads every message from both servers and records the differences.
     pub fn check_messages(&mut self, channel: &Channel) -> Result<()> {
         let (target_last, mut last) = (self.target_last_seq(channel)?, 0);
         let mut copies = BTreeMap::new();
@@ -111,7 +122,9 @@ impl Worker<'_> {
                 self.progress.add(old.message_seq - last);
                 last = old.message_seq;
                 if last > target_last {
-                    self.add_problem(format!("the old server has messages behind {target_last}: import once more"));
+                    self.add_problem(format!(
+                        "the source server has new messages after seq {target_last}; run the import again"
+                    ));
                     return Ok(());
                 }
                 if has_expired(old) {
@@ -124,21 +137,23 @@ impl Worker<'_> {
                 let problem = match copies.get(&last) {
                     Some(new) if new.content() == old.content() => continue,
                     Some(new) if new.message_id == old.message_id && self.catch_up_stream(channel, old)? => continue,
-                    Some(_) => "differs",
-                    None if old.is_within_limits() => "is missing",
-                    None => "is left out: its payload, sender, number or topic is too long for this server",
+                    Some(_) => "differs between the servers",
+                    None if old.is_within_limits() => "is missing on the target server",
+                    None => {
+                        "was skipped: its payload, from_uid, client_msg_no or topic is too long for the target server"
+                    }
                 };
                 self.add_problem(format!("message {last} {problem}"));
             }
         }
         if last < target_last {
-            self.add_problem(format!("it ends with message {target_last}, and with {last} at the old server"));
+            self.add_problem(format!("the last seq is {target_last} on the target server but {last} on the source"));
         }
         Ok(())
     }
 }
 
-/// Then the new server shows it no more.
+/// Returns `true` if the message has expired or is about to expire. The target server hides expired messages.
 fn has_expired(message: &Message) -> bool {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     message.expire != 0 && message.timestamp.saturating_add(message.expire.into()) < now + limits::CLOCK_SKEW_SECONDS

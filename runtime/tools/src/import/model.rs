@@ -1,4 +1,4 @@
-//! Channels and messages, as both servers name and show them.
+//! Channels and messages in the JSON format that the APIs of both servers share.
 
 use super::server_api::{Result, ServerApi, url_encode};
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,9 @@ use std::fmt;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 
-/// A channel by its internal id. A person is the channel under which their record and lists are kept (http-api 6).
+/// A channel, identified by its internal ID and type, or a user.
+///
+/// A user is represented by the channel that holds the user's flags and lists (http-api 6).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Channel {
     #[serde(rename = "channel_id")]
@@ -26,13 +28,14 @@ impl Channel {
         self.kind == channel_type::PERSON && !self.id.contains('@')
     }
 
-    /// Commands are not, nor the lists to which they went, nor the system itself.
+    /// Returns `false` for command channels, temporary channels (the recipient lists of commands), the system user and
+    /// empty IDs.
     pub fn should_import(&self) -> bool {
         let is_system = self.is_user() && self.id == channel::SYSTEM_UID;
         !(is_system || self.id.is_empty() || self.id.ends_with(channel::CMD_SUFFIX) || self.kind == channel_type::TEMP)
     }
 
-    /// Whether this server can have one of this name.
+    /// Returns `true` if the target server allows this ID.
     pub fn is_valid(&self) -> bool {
         if self.is_user() {
             return channel::check_uid(&self.id).is_ok();
@@ -44,24 +47,26 @@ impl Channel {
         ChannelKey { id: self.id.as_str().into(), kind: self.kind }
     }
 
+    /// Returns the URL query parameters that identify the channel.
     pub fn query(&self) -> String {
         format!("channel_id={}&channel_type={}", url_encode(&self.id), self.kind)
     }
 
-    /// The body of a call about it.
+    /// Adds the channel's ID and type to `fields` to form a request body.
     pub fn request_body(&self, mut fields: Value) -> Value {
         (fields["channel_id"], fields["channel_type"]) = (json!(self.id), json!(self.kind));
         fields
     }
 
-    /// Somebody who sees all of it, and what they call it.
+    /// Returns a uid that can read all messages of the channel, and the channel ID that this user must request.
     pub fn reader(&self) -> (&str, &str) {
-        // Of two uids with the same CRC the old server puts the reader second.
+        // Read a person channel as its second user. If both uids have the same CRC, the source server builds the
+        // internal ID with the reader second.
         let pair = channel::split(&self.id).filter(|_| self.kind == channel_type::PERSON);
         pair.map_or((channel::SYSTEM_UID, &self.id), |(first, second)| (second, first))
     }
 
-    /// Up to `limit` of its messages at a server, from the seq `from` on.
+    /// Reads up to `limit` messages of the channel from `server`, starting at seq `from`.
     pub fn read_messages(&self, server: &ServerApi, from: u64, limit: usize) -> Result<Vec<Message>> {
         #[derive(Deserialize)]
         struct Page {
@@ -79,14 +84,14 @@ impl Channel {
 impl fmt::Display for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_user() {
-            write!(f, "person {:?}", self.id)
+            write!(f, "user {:?}", self.id)
         } else {
             write!(f, "channel {:?} (type {})", self.id, self.kind)
         }
     }
 }
 
-/// A message (http-api 2.7). What is serialized of it is what `/message/import` keeps.
+/// A message (http-api 2.7). Only the fields that `/message/import` stores are serialized.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Message {
     pub message_seq: u64,
@@ -99,7 +104,7 @@ pub struct Message {
     setting: u8,
     #[serde(default)]
     topic: String,
-    /// Base64.
+    /// The payload, encoded as Base64.
     #[serde(deserialize_with = "text_or_null")]
     payload: String,
     #[serde(default, skip_serializing)]
@@ -118,9 +123,10 @@ fn text_or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> std::resul
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
+/// The fields that hold the final state of a stream lane.
 const LANE_FIELDS: [&str; 3] = ["snapshot", "end_reason", "error"];
 
-/// The type of the event that has ended a lane.
+/// Returns the type of the event that ended a lane, or `None` if the lane is still open.
 fn end_event_type(lane: &Value) -> Option<&'static str> {
     match lane["status"].as_str()? {
         "closed" => Some("stream.close"),
@@ -131,7 +137,9 @@ fn end_event_type(lane: &Value) -> Option<&'static str> {
 }
 
 impl Message {
-    /// Takes a seq for which there is no message, so that later ones keep theirs. It had expired when `next` came, so nobody sees it.
+    /// Returns a placeholder for a seq that has no importable message, so that later messages keep their seqs.
+    ///
+    /// The placeholder expires before the timestamp of `next`, so clients never see it.
     pub fn placeholder(message_seq: u64, next: &Self) -> Self {
         Self { message_seq, timestamp: next.timestamp.saturating_sub(2), expire: 1, ..Self::default() }
     }
@@ -140,11 +148,12 @@ impl Message {
         !self.event_meta.is_null()
     }
 
+    /// Returns the size of the decoded payload.
     pub fn payload_bytes(&self) -> usize {
         self.payload.trim_end_matches('=').len() * 3 / 4
     }
 
-    /// Whether it is within the limits of this server.
+    /// Returns `true` if all fields are within the size limits of the target server.
     pub fn is_within_limits(&self) -> bool {
         self.payload_bytes() <= limits::PAYLOAD_MAX
             && self.from_uid.len() <= limits::UID_MAX
@@ -152,12 +161,13 @@ impl Message {
             && self.topic.len() <= limits::CHANNEL_ID_MAX
     }
 
-    /// All that a copy has in common with it.
+    /// Returns the fields that must be equal in the original message and its copy.
     pub fn content(&self) -> impl PartialEq {
         let texts = [&self.from_uid, &self.client_msg_no, &self.topic, &self.payload, &self.stream_data];
         let completed = self.event_meta["completed"] == true;
         let lanes = self.lanes().map(|lane| {
-            // Only this server closes the lanes that are open at the finish.
+            // Only the target server closes the lanes that are still open when a stream finishes, so treat them as
+            // closed on both servers.
             let end_event = end_event_type(lane).or(completed.then_some("stream.close"));
             (lane["event_key"].as_str(), (end_event, LANE_FIELDS.map(|name| &lane[name])))
         });
@@ -169,7 +179,8 @@ impl Message {
         self.event_meta["events"].as_array().into_iter().flatten().filter(|lane| lane["event_key"] != "__finish__")
     }
 
-    /// Bodies for `/message/event` that bring each lane of a streamed message to where it is (http-api 5.1, 5.4).
+    /// Returns the `/message/event` request bodies that recreate the current state of each lane of a streamed message
+    /// (http-api 5.1, 5.4).
     pub fn events(&self, channel: &Channel) -> Vec<Value> {
         let (from_uid, id) = match channel.reader() {
             (reader, peer) if channel.kind == channel_type::PERSON && peer != self.from_uid => (reader, peer),
@@ -177,7 +188,8 @@ impl Message {
             (_, id) => (self.from_uid.as_str(), id),
         };
         let event = |key: &Value, kind: &str, payload: Value| {
-            // Under the same id, a text that has grown would be taken for a repeat.
+            // The event ID includes a hash of the payload. Otherwise the target would discard updated text as a
+            // duplicate event.
             let event_id = format!("import {kind} {:x}", crc32fast::hash(payload.to_string().as_bytes()));
             json!({
                 "channel_id": id, "channel_type": channel.kind, "from_uid": from_uid, "message_id": self.message_id,

@@ -1,17 +1,17 @@
-//! How far a step is: a bar on a terminal, else a line now and then.
+//! Reports the progress of an import stage.
 
 use super::{limits, print_line};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// See the module.
+/// Shows a progress bar on a terminal, and otherwise prints a progress line periodically.
 pub struct Progress {
     bar: ProgressBar,
     lines_printed: AtomicU64,
 }
 
 impl Progress {
-    /// Without a total it only counts.
+    /// Starts reporting progress. If `total` is `None`, only a count is shown.
     pub fn new(label: &str, total: Option<u64>) -> Self {
         let (bar, template) = match total {
             Some(total) => (ProgressBar::new(total), "{msg:31} {wide_bar} {human_pos}/{human_len}, {eta} left"),
@@ -32,6 +32,7 @@ impl Progress {
         }
     }
 
+    /// Removes the bar and prints the final count and the elapsed time.
     pub fn finish(self) {
         self.bar.finish_and_clear();
         print_line(format!(

@@ -1,4 +1,4 @@
-//! Flags and lists of channels and people (http-api 6), and the system accounts.
+//! Copies and compares the flags and lists of channels and users (http-api 6), and the system accounts.
 
 use super::limits;
 use super::model::Channel;
@@ -12,14 +12,16 @@ use std::collections::BTreeSet;
 use wukong_api::ids::{channel, channel_type, kind};
 use wukong_api::limits::UID_MAX;
 
-/// The names that a list has in the API.
+/// The API names of a member, deny or allow list.
 #[derive(PartialEq, Eq)]
 pub struct UidList {
-    /// Where it is read at the old server, and at the new one.
+    /// The name of the list in the source server's read route.
     source_name: &'static str,
+    /// The name of the list in the target server's read route.
     target_name: &'static str,
-    /// How the routes begin that change it, and their member for the uids.
+    /// The prefix of the routes that change the list, as in `/channel/{prefix}_add`.
     route_prefix: &'static str,
+    /// The request field that holds the uids.
     uids_field: &'static str,
 }
 
@@ -35,17 +37,22 @@ pub const ALLOWED: UidList =
     UidList { source_name: "allowlist", target_name: "whitelist", route_prefix: "whitelist", uids_field: "uids" };
 
 impl UidList {
+    /// Returns `true` if `channel` can have this list. A channel between two users has no lists, and a user has no
+    /// members.
     fn exists_for(&self, channel: &Channel) -> bool {
         kind::pair(&channel.key()).is_none() && (channel.kind != channel_type::PERSON || *self != MEMBERS)
     }
 }
 
-/// Adds those that the new server lacks, and names those that it alone has: they may be the operator's own.
+/// Adds the system accounts that are missing on the target.
+///
+/// Accounts that exist only on the target are reported but not removed, because the operator may have added them on
+/// purpose.
 pub fn copy_system_uids(source: &Source, target: &ServerApi, state: &State) -> Result<()> {
     let (old, new) = (source.system_uids()?, target.get::<BTreeSet<String>>("/user/systemuids")?);
     for uid in new.difference(&old) {
-        let remedy = "POST /user/systemuids_remove changes it";
-        state.add_problem(&format!("person {uid:?}: a system account at the new server only; {remedy}"))?;
+        let remedy = "remove it with POST /user/systemuids_remove if it is not needed";
+        state.add_problem(&format!("user {uid:?}: is a system account only on the target server; {remedy}"))?;
     }
     let mut missing = old.difference(&new).filter(|uid| channel::check_uid(uid).is_ok());
     missing.try_for_each(|uid| target.post_ok("/user/systemuids_add", &json!({"uids": [uid]})))
@@ -56,7 +63,8 @@ impl Worker<'_> {
         self.target.get::<Map<_, _>>(&format!("/channel/info?{}", channel.query())).map(Value::Object)
     }
 
-    /// Sets flags, and clears none. Returns whether it is banned or disbanded then.
+    /// Copies the flags that are set on the source, but never clears a flag on the target. Returns `true` if the
+    /// channel or user is banned or disbanded afterwards.
     pub fn copy_flags(&self, channel: &Channel) -> Result<bool> {
         let before = self.target_record(channel)?;
         let mut new = before.clone();
@@ -94,7 +102,9 @@ impl Worker<'_> {
         Ok(uids)
     }
 
-    /// Makes the list what it is at the old server, and returns that. Who stays on it is not off it for a moment.
+    /// Makes the target's list equal to the source's list, and returns that list.
+    ///
+    /// Only the differences are applied, so a uid that is on both lists is never removed, even briefly.
     pub fn copy_list(&self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
         let (old, new) = (self.source_list(channel, list)?, self.target_list(channel, list)?);
         self.change_list(channel, list, "add", old.difference(&new))?;
@@ -102,6 +112,7 @@ impl Worker<'_> {
         Ok(old)
     }
 
+    /// Adds uids to a list on the target, or removes them. `verb` is `"add"` or `"remove"`.
     pub fn change_list<'a>(
         &self,
         channel: &Channel,
@@ -110,29 +121,30 @@ impl Worker<'_> {
         uids: impl Iterator<Item = &'a String>,
     ) -> Result<()> {
         let path = format!("/channel/{}_{verb}", list.route_prefix);
-        // The check names those that are too long.
+        // Uids that are too long are skipped here and reported by the check stage.
         let uids: Vec<_> = uids.filter(|uid| uid.len() <= UID_MAX).collect();
         uids.chunks(limits::UIDS_PER_CALL)
             .try_for_each(|uids| self.target.post_ok(&path, &channel.request_body(json!({list.uids_field: uids}))))
     }
 
+    /// Compares the flags and lists on both servers and records the differences.
     pub fn check_record(&mut self, channel: &Channel) -> Result<()> {
         let (old, new) = (self.source.record(channel)?, self.target_record(channel)?);
         if old.is_some() && new["exists"] != 1 {
-            self.add_problem("the new server has no record of it".to_owned());
+            self.add_problem("its record is missing on the target server".to_owned());
         }
         let old = old.unwrap_or_default();
         for (flag, old) in [("ban", old.ban), ("disband", old.disband)] {
             if new[flag] != old {
                 self.add_problem(format!(
-                    "{flag} is {}, and {old} at the old server; POST /channel/info changes it",
+                    "{flag} is {} on the target server but {old} on the source; change it with POST /channel/info",
                     new[flag]
                 ));
             }
         }
         for list in [&MEMBERS, &DENIED, &ALLOWED] {
             for uid in self.source_list(channel, list)?.symmetric_difference(&self.target_list(channel, list)?) {
-                self.add_problem(format!("{uid:?} is in its {} at only one of the servers", list.target_name));
+                self.add_problem(format!("{uid:?} is in its {} on only one of the servers", list.target_name));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Calls to either server, which are repeated while it cannot answer.
+//! A blocking HTTP client for the source or target server that retries temporary failures.
 
 use super::limits;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 
-/// Why something was not done.
+/// An import error. The variant determines whether the import can continue.
 #[derive(Debug)]
 pub enum Error {
-    /// Nothing else can be done either.
+    /// The import cannot continue.
     Fatal(String),
-    /// A healthy server refused for as long as it was asked.
+    /// A healthy server kept rejecting a request until the retry timeout.
     Refused(String),
-    /// This person or channel cannot be taken as it is; others can.
+    /// This user or channel cannot be imported, but the import can continue with others.
     Unimportable(String),
 }
 
@@ -29,15 +29,15 @@ impl fmt::Display for Error {
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// As a part of a path or a query.
+/// Percent-encodes `text` for use in a URL path or query.
 pub fn url_encode(text: &str) -> impl fmt::Display {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 
-/// The HTTP API of one server.
+/// A client for the HTTP API of one server.
 pub struct ServerApi {
     api: Api,
-    /// The option that names it.
+    /// The command-line flag that selects this server, for error messages.
     flag: &'static str,
     addr: String,
     retry_timeout: Duration,
@@ -58,7 +58,7 @@ impl ServerApi {
         self.parse(path, &self.with_retries(path, |api| Ok(api.post_for_bytes(path, body)))?)
     }
 
-    /// A POST whose answer says only that it is done.
+    /// Sends a POST request whose response contains only a status, and checks that the status is 200.
     pub fn post_ok(&self, path: &str, body: &Value) -> Result<()> {
         match self.post::<Value>(path, body)? {
             response if response["status"] == 200 => Ok(()),
@@ -66,7 +66,9 @@ impl ServerApi {
         }
     }
 
-    /// Makes attempts until one succeeds, or patience ends. An outer error of an attempt ends them at once.
+    /// Calls `attempt` with exponential backoff until it succeeds, fails permanently, or the retry timeout expires.
+    ///
+    /// Only the inner `ApiError` of an attempt can be retried. An outer error is returned immediately.
     pub fn with_retries<T>(
         &self,
         path: &str,
@@ -78,12 +80,15 @@ impl ServerApi {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            // Both servers say 400 also when they have no leader just now (http-api 2.1).
+            // Both servers also respond with 400 while they have no leader (http-api 2.1).
             let is_transient = matches!(error, ApiError::Unreachable(_) | ApiError::Status(400 | 408 | 429 | 500.., _));
             let message = self.error_message(path, &error);
             match error {
                 ApiError::Status(401, _) => {
-                    return Err(Error::Fatal(format!("{message}: give its manager token with {}-token", self.flag)));
+                    return Err(Error::Fatal(format!(
+                        "{message}; pass the server's manager token with {}-token",
+                        self.flag
+                    )));
                 }
                 _ if !is_transient => return Err(Error::Unimportable(message)),
                 _ if start.elapsed() < self.retry_timeout => std::thread::sleep(backoff),

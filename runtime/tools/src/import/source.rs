@@ -1,4 +1,5 @@
-//! What the old server tells (http-api 16). Where a list is empty it may say `null`.
+//! Reads users, channels and messages from the source server (http-api 16). The source may return `null` instead of an
+//! empty list.
 
 use super::limits;
 use super::model::{Channel, Message};
@@ -8,7 +9,7 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::limits::IMPORT_MESSAGES_MAX;
 
-/// The old server.
+/// A client for the source server, which runs upstream WuKongIM v2.
 pub struct Source(pub ServerApi);
 
 #[derive(Deserialize)]
@@ -18,7 +19,7 @@ struct Page<T> {
     more: u8,
 }
 
-/// What is needed of a row of any listing.
+/// A row of any of the source's listings, with only the fields that the import needs.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Row {
@@ -33,12 +34,12 @@ pub struct Row {
 }
 
 impl Row {
-    /// The uid, if it is about no channel.
+    /// Returns the uid if the row describes a user, or `None` if it describes a channel.
     pub fn user_uid(&self) -> Option<&str> {
         self.channel_id.is_empty().then_some(&self.uid)
     }
 
-    /// Whom or what it is about.
+    /// Returns the user or channel that the row describes.
     pub fn subject(&self) -> Channel {
         if self.channel_id.is_empty() {
             return Channel::user(&self.uid);
@@ -60,7 +61,9 @@ impl Source {
         Ok(self.0.get::<Page<T>>(path)?.data.unwrap_or_default())
     }
 
-    /// The paths that list people and channels. Listings leave out what a node has that is offline, and do not say so.
+    /// Returns the paths of the listings of users and channels.
+    ///
+    /// Fails if a node is offline, because the listings would silently omit that node's data.
     pub fn listing_paths(&self) -> Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Node {
@@ -70,11 +73,11 @@ impl Source {
         }
         let nodes: Vec<Node> = self.rows("/cluster/nodes")?;
         if nodes.is_empty() {
-            return Err(Error::Unimportable("the old server names no nodes".to_owned()));
+            return Err(Error::Unimportable("the source server reports no nodes".to_owned()));
         }
         if let Some(Node { id, .. }) = nodes.iter().find(|node| node.online != 1) {
             return Err(Error::Fatal(format!(
-                "node {id} of the old server is offline, so data would be missed: start it"
+                "node {id} of the source server is offline, so its data would be missed; start the node"
             )));
         }
         let node_paths = nodes.iter().map(|node| format!("/cluster/nodes/{}/channels", node.id));
@@ -85,7 +88,7 @@ impl Source {
             .collect())
     }
 
-    /// Hands over all rows of a listing, some of them twice.
+    /// Calls `visit` with each page of a listing. Some rows may be visited more than once.
     pub fn scan_listing(&self, path: &str, mut visit: impl FnMut(&[Row]) -> Result<()>) -> Result<()> {
         let (mut before, mut limit) = (0, limits::PAGE_ROWS);
         while limit <= limits::PAGE_ROWS_MAX {
@@ -93,21 +96,24 @@ impl Source {
             let rows = page.data.unwrap_or_default();
             visit(&rows)?;
             let Some(last) = rows.last().filter(|_| page.more == 1) else { return Ok(()) };
-            // The bound is exclusive, and the next rows may be as old as the last one.
+            // The bound is exclusive, and the next rows may have the same creation time as the last row.
             let next = last.created_at.saturating_add(1);
             (before, limit) =
                 if before == 0 || next < before { (next.max(1), limits::PAGE_ROWS) } else { (before, 2 * limit) };
         }
-        Err(Error::Fatal(format!("{path} of the old server has too many rows of the same time to be read in pages")))
+        Err(Error::Fatal(format!(
+            "cannot paginate {path} on the source server: too many rows have the same creation time"
+        )))
     }
 
-    /// Its flags, if it has a record. Of one that has none the old server shows a row without a name.
+    /// Returns the record with a channel's flags, or `None` if it has no record. In that case, the source returns a row
+    /// with an empty ID.
     pub fn record(&self, channel: &Channel) -> Result<Option<Row>> {
         let rows: Vec<Row> = self.rows(&format!("/cluster/channels?{}", channel.query()))?;
         Ok(rows.into_iter().find(|row| row.subject() == *channel))
     }
 
-    /// Who is on a list, by the name that it has there.
+    /// Returns the uids on a channel's list. `list` is the source server's name for the list.
     pub fn uids(&self, channel: &Channel, list: &str) -> Result<BTreeSet<String>> {
         self.fetch_uids(&format!("/cluster/channels/{}/{}/{list}", url_encode(&channel.id), channel.kind))
     }
@@ -117,8 +123,8 @@ impl Source {
     }
 
     fn fetch_uids(&self, path: &str) -> Result<BTreeSet<String>> {
-        let fetch_uids = self.0.get::<Option<Vec<String>>>(path)?.into_iter().flatten();
-        Ok(fetch_uids.filter(|uid| !uid.trim().is_empty()).collect())
+        let uids = self.0.get::<Option<Vec<String>>>(path)?.into_iter().flatten();
+        Ok(uids.filter(|uid| !uid.trim().is_empty()).collect())
     }
 
     pub fn devices(&self, uid: &str) -> Result<Vec<Device>> {
@@ -127,7 +133,7 @@ impl Source {
         Ok(rows.into_iter().filter(|device| device.uid == uid).collect())
     }
 
-    /// How far somebody has read each conversation.
+    /// Returns a user's read seq in each conversation.
     pub fn positions(&self, uid: &str) -> Result<BTreeMap<Channel, u64>> {
         let mut all = BTreeMap::new();
         for page in 1.. {
@@ -138,7 +144,7 @@ impl Source {
             );
             let (rows, prev_len) = (self.rows::<Row>(&path)?, all.len());
             all.extend(rows.iter().filter(|row| row.uid == uid).map(|row| (row.subject(), row.readed_to_msg_seq)));
-            // v2.2.5 gives all rows of a user as every page.
+            // Upstream v2.2.5 returns all rows of a user on every page, so stop when a page adds nothing new.
             if rows.len() < limits::PAGE_ROWS || all.len() == prev_len {
                 break;
             }
@@ -146,12 +152,13 @@ impl Source {
         Ok(all)
     }
 
-    /// The next messages behind a seq, ascending; none at the end.
+    /// Returns the next page of messages after `after_seq`, in ascending order. The page is empty at the end of the
+    /// channel.
     pub fn messages(&self, channel: &Channel, after_seq: u64) -> Result<Vec<Message>> {
         let mut limit = IMPORT_MESSAGES_MAX;
         let page = loop {
             match channel.read_messages(&self.0, after_seq.saturating_add(1), limit) {
-                // Its answers have no limit in bytes, and we have one.
+                // The source does not limit the response size, but this client does. Retry with a smaller page.
                 Err(Error::Unimportable(_)) if limit > 1 => limit = limit.div_ceil(8),
                 page => break page?,
             }
@@ -160,7 +167,8 @@ impl Source {
         for Message { message_seq, .. } in &page {
             if *message_seq <= last || message_seq - last > limits::SEQ_GAP_MAX {
                 return Err(Error::Unimportable(format!(
-                    "the old server gives message {message_seq} behind message {last}"
+                    "the source server returned seq {message_seq} after seq {last}: out of order, or the gap is too \
+                     large"
                 )));
             }
             last = *message_seq;

@@ -1,5 +1,7 @@
-//! The state file: who and what there is, and which steps are done for each. It only saves work. Every step can be repeated, and how far
-//! the messages of a channel have come is asked of the new server.
+//! The import's state file: an SQLite database of all users and channels ("subjects") and the next stage for each.
+//!
+//! The file only avoids repeated work, so losing it is harmless. Every stage is idempotent, and the import asks the
+//! target server how many messages of a channel are already copied.
 
 use super::model::Channel;
 use super::server_api::{Error, Result};
@@ -8,7 +10,8 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The lock keeps a second import out, and ends with the process.
+/// Opens the database with an exclusive lock, which keeps a second import out until this process exits, and creates the
+/// tables.
 const SCHEMA: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     BEGIN EXCLUSIVE;
@@ -19,31 +22,34 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS problems (text TEXT PRIMARY KEY) WITHOUT ROWID;
     COMMIT;";
 
-/// What is to be done next for a person or a channel.
+/// The next stage for a user or channel. The state file stores the discriminant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Discover,
     Copy,
     Check,
     Done,
-    /// Nothing more, in this run.
+    /// A stage failed. The user or channel is skipped for the rest of this run.
     Failed,
 }
 
-/// The people, or the channels, for which a step is due.
+/// Selects the users or the channels whose next stage is `stage`.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkFilter {
     pub stage: Stage,
+    /// `true` selects users, and `false` selects channels.
     pub users: bool,
 }
 
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
-        Self::Fatal(format!("the state file (--state) cannot be used, or another import has it open: {error}"))
+        Self::Fatal(format!(
+            "failed to access the state file (--state); check whether another import has it open: {error}"
+        ))
     }
 }
 
-/// See the module.
+/// The open state file, shared by all workers.
 pub struct State(Mutex<Connection>);
 
 impl State {
@@ -65,7 +71,8 @@ impl State {
         Ok(transaction.commit()?)
     }
 
-    /// The servers of a run that has read the listings and has not ended.
+    /// Returns the `--from` and `--to` arguments of an unfinished run that has read the listings, or `None` if there is
+    /// no such run.
     pub fn listed_servers(&self) -> Result<Option<String>> {
         Ok(self.db().query_row("SELECT servers FROM listed", [], |row| row.get(0)).optional()?)
     }
@@ -74,50 +81,54 @@ impl State {
         self.write(|db| db.execute("INSERT INTO listed VALUES (?)", [servers]).map(drop))
     }
 
-    /// The next run begins anew.
+    /// Deletes all state, so that the next run starts from the beginning.
     pub fn clear(&self) -> Result<()> {
         let sql = "DELETE FROM listed; DELETE FROM subjects; DELETE FROM members; DELETE FROM problems";
         self.write(|db| db.execute_batch(sql))
     }
 
-    /// These exist, with at least so many messages.
+    /// Records users or channels, each with a lower bound on its number of messages. Skips those that should not be
+    /// imported.
     pub fn add_subjects(&self, subjects: impl IntoIterator<Item = (Channel, u64)>) -> Result<()> {
         self.write(|db| {
             let mut insert = db.prepare(
-                "INSERT INTO subjects VALUES (?1, ?2, ?3, 0, ?4) ON CONFLICT DO UPDATE SET messages = ?4 WHERE messages < ?4",
+                "INSERT INTO subjects VALUES (?1, ?2, ?3, 0, ?4) ON CONFLICT DO UPDATE SET messages = ?4 WHERE \
+                 messages < ?4",
             )?;
             let mut subjects = subjects.into_iter().filter(|(subject, _)| subject.should_import());
-            subjects.try_for_each(|(s, messages)| insert.execute(params![s.id, s.kind, s.is_user(), messages]).map(drop))
+            subjects
+                .try_for_each(|(s, messages)| insert.execute(params![s.id, s.kind, s.is_user(), messages]).map(drop))
         })
     }
 
-    /// These people exist. A uid with `@` would pass for the chat of two others.
+    /// Records users. A uid that contains `@` is reported as a problem, because it would be mistaken for the person
+    /// channel of two other users.
     pub fn add_users<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Result<()> {
         let (users, invalid): (Vec<_>, Vec<_>) = uids.map(Channel::user).partition(Channel::is_user);
         for Channel { id, .. } in invalid {
-            self.add_problem(&format!("person {id:?}: given up: a uid must not have @ in it"))?;
+            self.add_problem(&format!("user {id:?}: skipped: a uid must not contain @"))?;
         }
         self.add_subjects(users.into_iter().map(|user| (user, 0)))
     }
 
-    /// A problem that belongs to no step.
+    /// Records a problem that is not tied to the completion of a stage.
     pub fn add_problem(&self, problem: &str) -> Result<()> {
         self.write(|db| db.execute("INSERT OR IGNORE INTO problems VALUES (?)", [problem]).map(drop))
     }
 
-    /// The last seq of a channel: by the listings, until it is copied.
+    /// Returns the last seq of a channel. Until the channel is copied, this is the value from the listings.
     pub fn last_seq(&self, channel: &Channel) -> Result<u64> {
         let sql = "SELECT messages FROM subjects WHERE id = ? AND kind = ?";
         Ok(self.db().query_row(sql, params![channel.id, channel.kind], |row| row.get(0))?)
     }
 
-    /// How many they are, and their messages.
+    /// Returns the number of subjects that match `filter`, and their total number of messages.
     pub fn count(&self, filter: WorkFilter) -> Result<(u64, u64)> {
         let sql = "SELECT count(*), ifnull(sum(messages), 0) FROM subjects WHERE step = ? AND person = ?";
         Ok(self.db().query_row(sql, params![filter.stage as u8, filter.users], |row| row.try_into())?)
     }
 
-    /// The first of them behind the cursor, which moves there.
+    /// Returns the first subject after `cursor` that matches `filter`, and moves the cursor to it.
     pub fn next_subject(&self, filter: WorkFilter, cursor: &Mutex<i64>) -> Result<Option<Channel>> {
         let mut cursor = cursor.lock().unwrap_or_else(PoisonError::into_inner);
         let sql =
@@ -129,7 +140,7 @@ impl State {
         }))
     }
 
-    /// A step has ended.
+    /// Moves a subject to the stage `to`, and records the problems of the stage that has ended.
     pub fn advance(&self, subject: &Channel, to: Stage, problems: &[String]) -> Result<()> {
         self.write(|db| {
             let sql = "UPDATE subjects SET step = ? WHERE id = ? AND kind = ?";
@@ -139,7 +150,7 @@ impl State {
         })
     }
 
-    /// A channel is copied up to the seq `last`, and these are its members who are not denied.
+    /// Records that a channel is copied up to seq `last`. `members` are its members who are not on the deny list.
     pub fn set_copied<'a>(
         &self,
         channel: &Channel,
@@ -155,7 +166,8 @@ impl State {
         })
     }
 
-    /// Of a channel that is copied: its last seq, and whether this is one of those members.
+    /// Returns the last seq of a copied channel, and whether `uid` is one of the members recorded by
+    /// [`Self::set_copied`]. Returns `None` if the channel is not copied.
     pub fn copied_channel(&self, channel: &Channel, uid: &str) -> Result<Option<(u64, bool)>> {
         let sql = "SELECT messages, EXISTS (SELECT 1 FROM members WHERE id = ?1 AND kind = ?2 AND uid = ?3)
                    FROM subjects WHERE id = ?1 AND kind = ?2 AND NOT person AND step IN (?4, ?5)";
@@ -163,7 +175,7 @@ impl State {
         Ok(self.db().query_row(sql, values, |row| row.try_into()).optional()?)
     }
 
-    /// Hands over each problem, and returns how many there are.
+    /// Calls `visit` for each recorded problem and returns the number of problems.
     pub fn for_each_problem(&self, mut visit: impl FnMut(String)) -> Result<u64> {
         let (db, mut count) = (self.db(), 0);
         for text in db.prepare("SELECT text FROM problems")?.query_map([], |row| row.get(0))? {

@@ -1,4 +1,4 @@
-//! Tokens and read positions.
+//! Copies the device tokens and read positions of users, and compares the read positions.
 
 use super::limits;
 use super::model::Channel;
@@ -8,7 +8,7 @@ use super::worker::Worker;
 use serde_json::{Value, json};
 use wukong_api::ids::kind::{self, SendPermission};
 
-/// How far somebody has read a channel that is copied.
+/// A user's read position in a copied channel.
 struct ReadPosition {
     channel: Channel,
     read_seq: u64,
@@ -16,16 +16,17 @@ struct ReadPosition {
 }
 
 impl Worker<'_> {
-    /// No server takes a token for somebody who is `banned` (http-api 8.1).
+    /// Copies a user's device tokens. If the user is `banned`, removes them instead, because neither server accepts a
+    /// token for a banned user (http-api 8.1).
     pub fn copy_tokens(&mut self, uid: &str, banned: bool) -> Result<()> {
         for Device { token, device_flag, device_level, .. } in self.source.devices(uid)? {
             if banned || token.trim().is_empty() {
-                // An earlier run may have copied one.
+                // Remove any token that an earlier run copied.
                 self.target.post_ok("/user/device_quit", &json!({"uid": uid, "device_flag": device_flag}))?;
             } else if token.contains("***") {
-                // Whoever guessed the mask could log in.
+                // If the masked value became the token, an attacker could guess it and log in.
                 self.add_problem(format!(
-                    "the old server masks the token of device {device_flag}: set it with /user/token"
+                    "the source server masks the token for device flag {device_flag}; set it with POST /user/token"
                 ));
             } else {
                 let body =
@@ -36,7 +37,10 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// The old server keeps conversations of some former members. To set their position would show them the group again.
+    /// Returns the user's read positions to import.
+    ///
+    /// Channels that the user has left are excluded. The source keeps conversations for some former members, and
+    /// setting a position would show them the group again.
     fn positions(&self, uid: &str) -> Result<Vec<ReadPosition>> {
         let mut positions = Vec::new();
         for (channel, read_seq) in self.source.positions(uid)? {
@@ -70,11 +74,13 @@ impl Worker<'_> {
             let conversations: Value = self.target.post("/conversation/syncByChannels", &body)?;
             for (index, ReadPosition { channel, read_seq, .. }) in positions.iter().enumerate() {
                 let new = conversations[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
-                // One's own messages count as read (http-api 7.1).
+                // A user's own messages count as read (http-api 7.1).
                 let is_own_message =
                     new > *read_seq && channel.read_messages(&self.source.0, new, 1)?.iter().any(|m| m.from_uid == uid);
                 if new != *read_seq && !is_own_message {
-                    self.add_problem(format!("has read {channel} up to {new}, and up to {read_seq} at the old server"));
+                    self.add_problem(format!(
+                        "the read position in {channel} is {new} on the target server but {read_seq} on the source"
+                    ));
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! One step for all people or all channels, several at once; and in which order things are done for one of them.
+//! Runs one import stage for all users or all channels on several threads, and defines the order of operations for each
+//! user or channel.
 
 use super::model::Channel;
 use super::progress::Progress;
@@ -11,25 +12,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use wukong_api::ids::kind;
 
-/// Works on one person or channel at a time, with connections of its own.
+/// Processes one user or channel at a time, using its own connections to both servers.
 pub struct Worker<'a> {
     pub source: Source,
     pub target: ServerApi,
     pub state: &'a State,
     pub progress: &'a Progress,
-    /// Of the one at hand.
+    /// The problems of the current user or channel.
     problems: Vec<String>,
 }
 
-/// What the workers of a step share.
+/// The state that all workers of a stage share.
 #[derive(Default)]
 struct SharedState {
+    /// The row ID of the last subject that a worker took.
     cursor: Mutex<i64>,
     consecutive_refusals: AtomicUsize,
+    /// The first error that stops the import.
     fatal: OnceLock<Error>,
 }
 
-/// Does a step for all for which it is due.
+/// Runs `filter.stage` for all users or channels that match `filter`, on `--jobs` threads.
 pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) -> Result<()> {
     let shared = SharedState::default();
     let work = || {
@@ -41,7 +44,9 @@ pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) 
     std::thread::scope(|scope| {
         for _ in 0..args.jobs {
             if let Err(e) = std::thread::Builder::new().spawn_scoped(scope, work) {
-                shared.fatal.get_or_init(|| Error::Fatal(format!("no more threads ({e}): choose fewer --jobs")));
+                shared
+                    .fatal
+                    .get_or_init(|| Error::Fatal(format!("failed to start a worker thread: {e}; reduce --jobs")));
             }
         }
     });
@@ -49,11 +54,11 @@ pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) 
 }
 
 impl Worker<'_> {
-    /// Notes something for the report at the end.
+    /// Records a problem of the current user or channel for the final report.
     pub fn add_problem(&mut self, text: String) {
         match self.problems.len() {
             ..limits::PROBLEMS_MAX => self.problems.push(text),
-            limits::PROBLEMS_MAX => self.problems.push("there are more problems than are named".to_owned()),
+            limits::PROBLEMS_MAX => self.problems.push("more problems were found but are not listed".to_owned()),
             _ => {}
         }
     }
@@ -77,7 +82,7 @@ impl Worker<'_> {
                 {
                     return next.map(drop);
                 }
-                Err(error) => self.problems.push(format!("given up: {error}")),
+                Err(error) => self.problems.push(format!("skipped: {error}")),
             }
             self.state.advance(&subject, next.unwrap_or(Stage::Failed), &std::mem::take(&mut self.problems))?;
             self.progress.add(1);
@@ -85,11 +90,14 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// The listings lack people without a token, and groups that were made by adding members. Each leads to the other.
+    /// Records the channels of a user, or the users of a channel.
+    ///
+    /// The listings omit users without a token, and groups that were created by adding members. Following these links
+    /// in both directions finds them.
     fn discover(&self, subject: &Channel) -> Result<()> {
         if !subject.is_valid() {
             return Err(Error::Unimportable(
-                "its name is too long for this server, reserved, or has @, # or & in it".to_owned(),
+                "the ID is too long for the target server, is reserved, or contains @, # or &".to_owned(),
             ));
         }
         if subject.is_user() {
@@ -102,22 +110,27 @@ impl Worker<'_> {
         self.state.add_users(uids)
     }
 
-    /// What forbids comes before what permits, so nobody gains a right by a run that ends halfway.
+    /// Copies a channel's messages, flags and lists.
+    ///
+    /// Restrictions are copied before permissions, so that an interrupted run never gives a user additional rights.
     fn copy_channel(&mut self, channel: &Channel) -> Result<()> {
         let (listed, last) = (self.state.last_seq(channel)?, self.copy_messages(channel)?);
         if last < listed {
-            self.add_problem(format!("the old server lists {listed} messages, and gives none behind {last}"));
+            self.add_problem(format!(
+                "the source server lists the last seq as {listed}, but returns no messages after seq {last}"
+            ));
         }
         self.copy_flags(channel)?;
         let denied = self.copy_list(channel, &DENIED)?;
         self.copy_list(channel, &ALLOWED)?;
         let members = self.copy_list(channel, &MEMBERS)?;
-        // Being added gave them the conversation, which the deny list ends (http-api 6.7).
+        // Adding a member creates the member's conversation. Add denied members to the deny list again, which removes
+        // it (http-api 6.7).
         self.change_list(channel, &DENIED, "add", members.intersection(&denied))?;
         self.state.set_copied(channel, last, members.difference(&denied))
     }
 
-    /// In the same order.
+    /// Copies a user's flags, lists, tokens and read positions. As for channels, restrictions are copied first.
     fn copy_user(&mut self, user: &Channel) -> Result<()> {
         let banned = self.copy_flags(user)?;
         self.copy_list(user, &DENIED)?;

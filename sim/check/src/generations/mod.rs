@@ -1,29 +1,34 @@
-//! Channels that were deleted and made anew. To the oracles each generation that is over is a channel of its own, and each read is a
-//! read of one of them.
+//! Prepares a history in which channels were deleted and recreated for the oracles.
+//!
+//! Each ended generation becomes a separate channel in the history, and each read is assigned to one generation. The
+//! oracles can then check every generation like an ordinary channel.
 
 use crate::history::{Call, ChannelIx, Event, History};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
-/// A generation that somebody proposed to end.
+/// A channel generation whose deletion was proposed.
 #[derive(Clone, Debug)]
 pub struct EndedGeneration {
+    /// The channel that the generation belongs to.
     pub channel: ChannelIx,
-    /// When that was proposed, ns.
+    /// Time at which the deletion was proposed, in nanoseconds.
     pub at: u64,
-    /// What was committed in it.
+    /// The messages committed in this generation.
     pub log: Vec<Record>,
 }
 
-/// A message was acknowledged.
+/// A successful acknowledgment of a stored message, sent to a client or an API caller.
 struct Ack {
     at: u64,
     generation: ChannelIx,
     seq: u64,
 }
 
-/// Adds the generations to the channels and their logs, and says of each call what it may have met.
+/// Adds each ended generation to `h.channels` and `logs` as a separate channel.
+///
+/// Also rewrites the [`Call::bounds`] of deleted channels to match the generation that each call may have seen.
 pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<EndedGeneration>) {
     for EndedGeneration { channel, at, log } in ended {
         let (generation, delete_started) = (h.channels.len() as ChannelIx, earliest_delete_start(h, channel, at));
@@ -44,7 +49,8 @@ pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<EndedGener
     }
 }
 
-/// Intents that were deleted with their channel before they were acknowledged, and that a repetition stored anew.
+/// Returns the intents that were deleted with their channel before they were acknowledged, and then stored again by a
+/// retry.
 #[must_use]
 pub fn stored_again(h: &History) -> BTreeSet<u32> {
     let (mut deleted, mut acked, mut again) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
@@ -66,7 +72,9 @@ pub fn stored_again(h: &History) -> BTreeSet<u32> {
     again
 }
 
-/// When the first call began that may have led to a proposal at this time. One that was refused may still take effect.
+/// Returns the start time of the earliest call that may have caused the deletion proposed at time `proposed`.
+///
+/// Calls that returned an error are included, because they may still take effect.
 fn earliest_delete_start(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
     let id = &h.channels[channel as usize].key.id;
     let deletes = |c: &&Call| matches!(&c.request, ApiRequest::DeleteChannel { channel_id, .. } if channel_id == id);
@@ -74,7 +82,7 @@ fn earliest_delete_start(h: &History, channel: ChannelIx, proposed: u64) -> u64 
     h.calls.iter().filter(deletes).filter(|c| !was_done(c)).map(|c| c.started).fold(proposed, u64::min)
 }
 
-/// Of each channel that was deleted, in the order of time.
+/// Returns the acknowledgments of each deleted channel, sorted by time.
 fn acks_by_channel(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     let mut all: BTreeMap<ChannelIx, Vec<Ack>> = h.deleted.iter().map(|c| (*c, Vec::new())).collect();
     let to_clients = h.events.iter().filter_map(|(at, event)| match *event {
@@ -95,8 +103,10 @@ fn acks_by_channel(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     all
 }
 
-/// [`Call::bounds`] of a channel that was deleted. What a read returns names its generation; else that of the last acknowledgement is meant,
-/// or the first one that outlasts the call.
+/// Computes the entry of [`Call::bounds`] for a deleted channel.
+///
+/// If a read returned messages, they identify the generation. Otherwise this uses the generation of the last
+/// acknowledgment before the call or, if there is none, the first generation that outlasts the call.
 fn resolve_bounds(
     h: &History,
     logs: &[Vec<Record>],
@@ -121,11 +131,11 @@ fn resolve_bounds(
     let ended = || h.generation_ends.keys().copied().filter(|e| h.channel_of_generation(*e) == channel);
     let first_outlasting = || ended().filter(|e| outlasts_call(*e)).min_by_key(|e| h.generation_ends[e]);
     let generation = returned.or(acked).or_else(first_outlasting).unwrap_or(channel);
-    // A call that meets a deletion may find nothing.
+    // A call that is concurrent with a deletion may return nothing.
     let required =
         before.iter().filter(|ack| ack.generation == generation && (returned.is_some() || outlasts_call(generation)));
     let low = required.map(|ack| ack.seq).max().unwrap_or(0);
-    // The disks may have lost, by the time of the answer, what it saw.
+    // The messages that the call read may have been deleted from the disks before the response was sent.
     let deleted = ended().filter(|e| !outlasts_call(*e) && (*e == generation || !is_read));
     let high = deleted.map(|e| logs[e as usize].len() as u64).fold(high, u64::max);
     (if is_read { generation } else { channel }, low, high)

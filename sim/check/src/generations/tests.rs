@@ -1,9 +1,15 @@
+//! Tests that reads of a deleted and recreated channel are checked against the correct generation.
+
 use super::*;
 use crate::clock::SEC;
 use crate::oracle::synthetic::*;
 use wukong_api::api::{MessagePage, MessageSync};
 
-/// Seqs 1 and 2 are acknowledged, the channel is deleted from 10 s to 12 s, and another seq 1 is acknowledged at 20 s.
+/// Returns whether the `message_sync` oracle rejects a read that runs from `started` to `ended` (in seconds) and
+/// returns `messages`.
+///
+/// In the history, seqs 1 and 2 are acknowledged, the channel is deleted between 10 s and 12 s, and seq 1 of the new
+/// generation is acknowledged at 20 s.
 fn is_violation(started: u64, ended: u64, messages: Vec<Record>) -> bool {
     let again = Event::AckOut {
         conn: 0,

@@ -1,15 +1,17 @@
-//! The part of a history that only a cluster has: when its nodes were linked, and its slots led.
+//! The cluster-specific part of a history: partitions, leadership gaps and messages between nodes.
 
 use crate::history::{ChannelIx, ConnIx, IntentIx};
 use std::collections::BTreeMap;
 use wukong_api::shard_msg::SendOutcome;
 
-/// Spans of true time, in order and apart. One that is not over ends at `u64::MAX`.
+/// The time intervals during which a condition held, as sorted, disjoint `(start, end)` pairs in nanoseconds.
+///
+/// An interval that is still open ends at `u64::MAX`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Intervals(Vec<(u64, u64)>);
 
 impl Intervals {
-    /// Says whether the state holds from now on; true if that is news.
+    /// Records whether the condition holds from `now` on. Returns `true` if its state changed.
     pub fn set(&mut self, now: u64, active: bool) -> bool {
         match self.0.last_mut().filter(|(_, to)| *to == u64::MAX) {
             Some(last) if !active => last.1 = now,
@@ -19,18 +21,19 @@ impl Intervals {
         true
     }
 
-    /// Those that are not over before `at`.
+    /// Returns the intervals that end at or after `at`.
     pub fn since(&self, at: u64) -> impl Iterator<Item = (u64, u64)> {
         self.0[self.0.partition_point(|(_, to)| *to < at)..].iter().copied()
     }
 
-    /// Whether the state held at some moment of the span.
+    /// Returns whether the condition held at any time in `from..=to`.
     #[must_use]
     pub fn overlaps(&self, from: u64, to: u64) -> bool {
         self.since(from).next().is_some_and(|(started, _)| started <= to)
     }
 
-    /// The first moment after `at` at which the state has not held for `within`.
+    /// Returns the end of the first period after `at` that lasts `within` nanoseconds and in which the condition does
+    /// not hold.
     #[must_use]
     pub fn deadline(&self, at: u64, within: u64) -> u64 {
         let mut since = at;
@@ -59,42 +62,54 @@ impl FromIterator<(u64, u64)> for Intervals {
     }
 }
 
-/// A round of SENDs (semantics 4.4.7): the address of their owner, its number for their series, and that of the round.
+/// Identifies one attempt to forward a send window (semantics 4.4.7): the address of the owner shard, the window number
+/// and the attempt number.
 pub type SendAttempt = (u64, u64, u32);
 
-/// A SEND went from one node to another.
+/// A SEND that one node forwarded to another.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ForwardedSend {
+    /// Time at which the SEND was forwarded, in nanoseconds.
     pub at: u64,
-    /// The id that it was given when it was read.
+    /// The message ID that the owner assigned when it read the SEND.
     pub id: i64,
+    /// The intent named by the payload's tag, or `None` if the payload has no valid tag.
     pub intent: Option<IntentIx>,
+    /// The forwarding attempt that carried the SEND.
     pub attempt: SendAttempt,
+    /// Position of the SEND within its attempt.
     pub position: u64,
-    /// The node of its connection or call.
+    /// Index of the node that has the sender's connection or API call.
     pub owner: usize,
+    /// Index of the sending node.
     pub from: usize,
+    /// Index of the receiving node.
     pub to: usize,
 }
 
-/// See the module. Empty for a node alone.
+/// The cluster-specific records of a run. Empty for a standalone node.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHistory {
-    /// Two nodes that run were not linked, or no majority of the nodes, or of the replicas of a slot, was there.
+    /// Intervals in which two running nodes had no link, or a majority of the nodes or of a slot's replicas was
+    /// unavailable.
     pub partitioned: Intervals,
-    /// A process started or stopped, somebody had not heard of its end yet, or a slot had not exactly one leader.
+    /// Intervals in which a process was starting or stopping, a peer had not yet noticed its exit, or a slot did not
+    /// have exactly one leader.
     pub unstable: Intervals,
-    /// By node: every shard of it had been told that it is linked with no majority.
+    /// Per node, the intervals in which all its shards knew that the node was not linked to a majority.
     pub minority: Vec<Intervals>,
-    /// One node stood still or was isolated: the place of that among the faults, and the node.
+    /// Faults that paused or isolated exactly one node, as `(index in History::faults, node)`.
     pub stalled_nodes: Vec<(usize, u8)>,
+    /// All SENDs forwarded between nodes, in time order.
     pub forwards: Vec<ForwardedSend>,
-    /// What authorities answered to the forwards that they did not take, by round and place.
+    /// The outcomes of forwarded SENDs that the channel authority did not accept, by attempt and position.
     pub not_accepted: BTreeMap<(SendAttempt, u64), SendOutcome>,
-    /// When a node heard that its link with a process that lives on had ended: the node, and that of the process.
+    /// Times at which a node learned that its link to a still running process was down, as `(time, node, peer node)`.
     pub link_drops: Vec<(u64, u8, u8)>,
-    /// When connections were kicked from another node.
+    /// Per connection, the times at which another node sent a kick for it.
     pub kicks: BTreeMap<ConnIx, Vec<u64>>,
-    /// Without anti-entropy: of logs whose end was not acknowledged, how many entries a majority had when the final reads began.
+    /// Number of log entries that a majority of the replicas had when the final reads started.
+    ///
+    /// Recorded only if anti-entropy is disabled, and only for channels whose last entries may be unacknowledged.
     pub majority_log_len: BTreeMap<ChannelIx, usize>,
 }

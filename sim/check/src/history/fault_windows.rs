@@ -1,29 +1,36 @@
-//! When something was wrong, and what is promised had to wait.
+//! Fault windows: the periods of a run in which the server may have been unable to make progress.
+//!
+//! Oracles that check a time limit use these windows to extend their deadlines.
 
 use crate::clock::SEC;
 use crate::history::cluster::Intervals;
 use crate::history::{Event, History};
 use crate::scenario::fault::FaultKind;
 
-/// In a cluster a trouble lasts so much longer than its cause: a roll call takes up to that, and what was lost is asked again within it.
+/// Time by which a fault window in a cluster outlasts its cause, in nanoseconds.
+///
+/// A presence resync can take this long, and lost requests are retried within this time.
 pub const RECOVERY_MARGIN: u64 = 2 * SEC;
 
-/// When a shard, its disk or a link may not have worked. No oracle has another notion of that.
+/// The periods in which a shard, its disk or a link may not have worked. All oracles share this definition.
 #[derive(Clone, Debug, Default)]
 pub struct FaultWindows {
+    /// All fault windows.
     all: Intervals,
-    /// Of a cluster: those that are more than a failover.
+    /// The windows that are worse than a plain failover. `None` for a standalone node.
     outages: Option<Intervals>,
 }
 
-/// Clocks that jump, little space, and clients that read nothing keep no shard from working. What a crash, a stop or a hang does is
-/// recorded when it happens.
+/// Returns whether a fault of this kind is an outage for its whole scheduled duration.
+///
+/// Clock jumps, low disk space and client-side faults do not stop a shard from working. The effects of a crash, a
+/// shutdown or a hang are recorded separately, when they happen.
 pub const fn causes_outage(kind: FaultKind) -> bool {
     use FaultKind::{ClockJump, Crash, Flood, Freeze, Hang, Idle, LowSpace, RollingRestart, Shutdown, Storm};
     !matches!(kind, ClockJump | LowSpace | Freeze | Storm | Crash | Shutdown | Flood | Idle | RollingRestart | Hang)
 }
 
-/// Each time that something which runs was kept from working, or from reaching the others; in any order.
+/// Returns the unsorted intervals in which a running node was unable to work or to reach its peers.
 pub fn outages(h: &History) -> impl Iterator<Item = (u64, u64)> {
     let faults = h.faults.iter().filter(|(kind, ..)| causes_outage(*kind)).map(|(_, from, to)| (*from, *to));
     faults.chain(h.overloaded.iter().copied()).chain(h.cluster.partitioned.since(0))
@@ -34,7 +41,7 @@ impl FaultWindows {
         if !h.is_cluster() {
             return Self::standalone(h);
         }
-        // A node that is down is no trouble once the others have heard of it and lead its slots.
+        // A node that is down stops counting as a fault once its peers have noticed and taken over its slots.
         let extend = |(from, to): (u64, u64)| (from, to.saturating_add(RECOVERY_MARGIN));
         let all = outages(h).chain(h.cluster.unstable.since(0)).map(extend).collect();
         Self { all, outages: Some(outages(h).map(extend).collect()) }
@@ -56,28 +63,36 @@ impl FaultWindows {
         Self { all: all.into_iter().collect(), outages: None }
     }
 
-    /// When `within` has passed since `at`, and since the last trouble: by then it must be done.
+    /// Returns the deadline for an operation that starts at `at` and needs `within` nanoseconds without faults.
+    ///
+    /// The time limit restarts at the end of each fault window that interrupts it.
     pub fn deadline(&self, at: u64, within: u64) -> u64 {
         self.all.deadline(at, within)
     }
 
-    /// The same for what a node alone does by its clock, and a cluster by mail.
+    /// Like [`Self::deadline`] in a cluster, but ignores the faults of a standalone node.
+    ///
+    /// Use this for operations that need only a timer on a standalone node, but need shard messages in a cluster.
     pub fn cluster_deadline(&self, at: u64, within: u64) -> u64 {
         if self.outages.is_some() { self.deadline(at, within) } else { at.saturating_add(within) }
     }
 
-    /// A cluster was troubled within the span: mail may have been lost, and sent again to another leader. Never of a node alone.
+    /// Returns whether a cluster had a fault window in `from..=to`. Always `false` for a standalone node.
+    ///
+    /// During such a window, shard messages may have been lost and resent to another leader.
     pub fn is_disrupted(&self, from: u64, to: u64) -> bool {
         self.outages.is_some() && self.all.overlaps(from, to)
     }
 
-    /// Worse than that: a node that runs may not have been heard, so that nobody knew of its connections. A failover alone is not that.
+    /// Returns whether a cluster had an outage in `from..=to`. A plain failover is not an outage.
+    ///
+    /// During an outage a running node may be unreachable, so that its peers do not know about its connections.
     pub fn has_outage(&self, from: u64, to: u64) -> bool {
         self.outages.as_ref().is_some_and(|all| all.overlaps(from, to))
     }
 }
 
-/// How long shards may have stood still within a span, or had too much to do.
+/// Returns for how many nanoseconds between `from` and `to` shards may have been paused or overloaded.
 pub fn stalled_within(h: &History, from: u64, to: u64) -> u64 {
     let overlap = |a: u64, b: u64| b.min(to).saturating_sub(a.max(from));
     let pauses = h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::Pause);

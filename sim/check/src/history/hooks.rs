@@ -11,123 +11,143 @@ use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult, SendCh
 use wukong_api::ids::{self, DeadLetterId, HookId};
 use wukong_api::store::hooks::DeadLetter;
 
-/// One call, and what became of it.
+/// One hook call and its result.
 #[derive(Clone, Debug)]
 pub struct HookExchange {
-    /// As `world::net::global_process_id` counts.
+    /// The calling process: the node index in the high 32 bits and the incarnation in the low 32 bits.
     pub process: u64,
+    /// Index of the calling shard within its process.
     pub shard: u8,
+    /// Time at which the shard made the call, in nanoseconds.
     pub at: u64,
+    /// The call as the shard issued it.
     pub call: HookCall,
-    /// The receiver has its items, whatever the shard hears of that.
+    /// Whether the receiver accepted the items, even if the shard never learned that.
     pub accepted: bool,
-    /// Places of the items that the receiver cannot digest.
+    /// Indexes of the items that the receiver cannot process.
     pub poison: Vec<usize>,
-    /// The first answer, and when the shard read it.
+    /// The time at which the shard read the first result, and that result. `None` if it read none.
     pub result: Option<(u64, HookResult)>,
 }
 
 impl HookExchange {
+    /// Returns the index of the calling node.
     #[must_use]
     pub const fn node(&self) -> u8 {
         (self.process >> 32) as u8
     }
 
-    /// From when on its time may be over, by a clock that runs a little fast.
+    /// Returns the earliest time at which the call may time out, allowing for a clock that runs 0.1% fast.
     #[must_use]
     pub const fn deadline(&self) -> u64 {
         self.at + self.call.timeout.as_nanos() as u64 / 1000 * 999
     }
 
-    /// The answer that has to count: it was read in time.
+    /// Returns the result if the shard read it before the deadline. The shard must honor such a result.
     #[must_use]
     pub fn timely_result(&self) -> Option<&HookResult> {
         self.result.as_ref().filter(|(at, _)| *at < self.deadline()).map(|(_, result)| result)
     }
 
-    /// From when on the shard may be done with it.
+    /// Returns the earliest time at which the shard may consider the call finished, by a result or by a timeout.
     #[must_use]
     pub fn finished_at(&self) -> u64 {
         self.result.as_ref().map_or(u64::MAX, |(at, _)| *at).min(self.deadline())
     }
 
-    /// The shard knows that it was accepted, or has a verdict.
+    /// Returns whether the shard received an acceptance or an interceptor's decision before the deadline.
     #[must_use]
     pub fn succeeded(&self) -> bool {
         !matches!(self.timely_result(), None | Some(HookResult::Failed(_) | HookResult::Unavailable(_)))
     }
 
+    /// Returns the items of a feed call, or an empty slice for other calls.
     #[must_use]
     pub fn items(&self) -> &[HookItem] {
         if let HookPayload::Notify { items, .. } = &self.call.payload { items } else { &[] }
     }
 
+    /// Returns the message to check if this is an interceptor call.
     #[must_use]
     pub fn send_check(&self) -> Option<&SendCheck> {
         if let HookPayload::CheckSend(check) = &self.call.payload { Some(check) } else { None }
     }
 }
 
-/// A dead letter that the operator has seen.
+/// A dead letter that the simulated operator has seen.
 #[derive(Clone, Debug)]
 pub struct DeadLetterRecord {
+    /// The dead letter as the server reported it.
     pub dead_letter: DeadLetter,
-    /// It was made at this time or before.
+    /// Upper bound on the creation time, in nanoseconds.
     pub created_by: u64,
-    /// When the operator asked for a retry. Each letter is asked for once at most, to be retried or dropped.
+    /// Time at which the operator requested a retry, if any. The operator sends at most one retry or drop request per
+    /// dead letter.
     pub retried: Option<u64>,
+    /// Whether the operator requested to drop the dead letter.
     pub dropped: bool,
-    /// That was answered with `Done`.
+    /// Whether the server responded to the retry or drop request with `Done`.
     pub done: bool,
 }
 
-/// A message at the instant at which it was first stored or written to a client.
+/// A message at the time it was first stored or written to a client, which is after it passed the interceptors.
 #[derive(Clone, Debug)]
 pub struct PassedMessage {
+    /// Time at which the message was first seen, in nanoseconds.
     pub at: u64,
+    /// The intent that produced the message.
     pub intent: IntentIx,
+    /// The payload, which an interceptor may have rewritten.
     pub payload: Bytes,
 }
 
-/// The part of a history that is about hooks.
+/// The hook configuration and hook activity of a run.
 #[derive(Clone, Debug, Default)]
 pub struct HookHistory {
+    /// The feeds of the scenario.
     pub feeds: Vec<Feed>,
+    /// The interceptors of the scenario.
     pub interceptors: Vec<Interceptor>,
+    /// Whether a backend hook checks login tokens.
     pub token_check: bool,
-    /// Machines are not slower, and pages not smaller, than by default: tight promises of time can be judged.
+    /// Whether latencies are low and page sizes have their defaults, so that oracles can check tight time limits.
     pub normal_speed: bool,
-    /// An acceptance that nothing holds up is durable within this.
+    /// Maximum time until the acceptance of a call is recorded durably if no fault delays it, in nanoseconds.
     pub durable_within: u64,
+    /// All hook calls, in the order in which they were made.
     pub exchanges: Vec<HookExchange>,
-    /// Calls whose result the shard has not read yet: their index in `exchanges`, by process, shard and id.
+    /// Calls whose result the shard has not read yet. Maps `(process, shard, call ID)` to an index in `exchanges`.
     pub in_flight: BTreeMap<(u64, u8, HookId), usize>,
-    /// By message id, where anybody is told or asked.
+    /// The first observation of each message, by message ID. Recorded only if the run has feeds or interceptors.
     pub passed: BTreeMap<i64, PassedMessage>,
-    /// The same of a SEND that was repeated to another leader, whose checkers gave it another payload.
+    /// Messages that were retried at another leader whose interceptors produced a different payload, by message ID and
+    /// payload.
     pub passed_again: BTreeMap<(i64, Bytes), PassedMessage>,
-    /// Payloads that checkers made up.
+    /// All replacement payloads that interceptors returned.
     pub rewritten_payloads: BTreeSet<Bytes>,
-    /// When a shard was told of the end of a connection.
+    /// Per connection, the time at which its shard learned that it was closed.
     pub closed: BTreeMap<ConnIx, u64>,
+    /// All dead letters that the operator saw during the run.
     pub dead_letters: BTreeMap<DeadLetterId, DeadLetterRecord>,
-    /// Those of the operator's last look.
+    /// The dead letters in the operator's final listing.
     pub remaining_dead_letters: BTreeSet<DeadLetterId>,
-    /// What the last processes counted as lost.
+    /// Per feed, the number of lost items that the processes running at the end reported.
     pub lost: BTreeMap<ids::Feed, u64>,
-    /// From when on receivers digest everything; before that they had long been given nothing but poison.
+    /// Time from which receivers accept poison items too. For a long period before it, they had been sent only poison
+    /// items.
     pub repaired_at: Option<u64>,
-    /// When the operator's last look was over.
+    /// Time at which the operator's final listing of dead letters completed.
     pub final_listing_at: Option<u64>,
 }
 
 impl HookHistory {
+    /// Creates a hook history with the configuration of the scenario and no calls.
     #[must_use]
     pub fn new(sc: &Scenario) -> Self {
         let (t, default) = (&sc.time, Timing::default());
         let fast = t.sync.1 <= default.sync.1 && t.load.1 <= default.load.1 && t.turn.1 <= default.turn.1;
         let normal_speed = fast && t.shard_msg.1 <= 2 * MS && sc.node.page_size.0.is_none();
-        // A slow sync outlasts the fault in which it began.
+        // A slow sync can complete after the end of the fault during which it started.
         let slow =
             sc.faults.iter().filter(|f| f.kind == FaultKind::SlowDisk).map(|f| f.fields.amount.unsigned_abs() * MS);
         let slow = slow.fold(sc.node.cold_sync.0, u64::max);
@@ -141,19 +161,19 @@ impl HookHistory {
         }
     }
 
-    /// Somebody is told or asked of messages.
+    /// Returns whether the run has any feed or interceptor.
     #[must_use]
     pub const fn is_enabled(&self) -> bool {
         !self.feeds.is_empty() || !self.interceptors.is_empty()
     }
 
-    /// The calls of a feed, in order.
+    /// Returns the calls of the feed `target`, in time order.
     pub fn calls_of(&self, target: &Feed) -> impl Iterator<Item = &HookExchange> {
         let id = target.id();
         self.exchanges.iter().filter(move |x| matches!(x.call.payload, HookPayload::Notify { feed, .. } if feed == id))
     }
 
-    /// What the token check said of a connection's login until `to`.
+    /// Returns the token check results for the login of connection `info` that a shard had read by time `to`.
     pub fn token_check_results<'a>(
         &'a self,
         uid: &'a str,

@@ -1,4 +1,8 @@
-//! What happened, as oracles read it: intents of clients, what entered and left the shards, what the disk held then.
+//! The history of a run, which the simulator records and the oracles check.
+//!
+//! A history holds the messages that clients intended to send, the frames and API calls that entered and left the
+//! shards, and the results of comparing them with the disks at that moment. Unless stated otherwise, times are
+//! nanoseconds since the start of the run.
 
 pub mod cluster;
 pub(crate) mod fault_windows;
@@ -17,131 +21,160 @@ use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::page_sizes::PageSizes;
 use wukong_proto::{Flags, Text};
 
-/// Index of a connection over the whole run.
+/// Index into [`History::conns`]. Unique within a run.
 pub type ConnIx = u32;
-/// Index of a user.
+/// Index into [`History::users`].
 pub type UserIx = u32;
-/// Index of a message that a client wanted to send.
+/// Index into [`History::intents`].
 pub type IntentIx = u32;
-/// Index of a channel.
+/// Index into [`History::channels`].
 pub type ChannelIx = u32;
 
-/// Device of an intent that a back end sent.
+/// The value of [`Intent::device`] for a message that a backend sent through the API.
 pub const BACKEND: u32 = u32::MAX;
 
-/// A message that a client, or a back end, wanted to send; repetitions are the same intent.
+/// A message that a client or a backend intended to send. All retries of the message share one intent.
 #[derive(Clone, Debug, Default)]
 pub struct Intent {
+    /// The sender.
     pub from: UserIx,
-    /// [`BACKEND`] for the API.
+    /// Index of the sending device, or [`BACKEND`] for a message sent through the API.
     pub device: u32,
-    /// The channel in whose log it belongs: of a command that of the channel's commands. None for a channel that cannot exist.
+    /// The channel whose log should store the message. For a command, this is the command channel. `None` if the
+    /// channel ID or type is invalid.
     pub channel: Option<ChannelIx>,
+    /// The `client_seq` of the most recent SEND of this intent. 0 for a message sent through the API.
     pub client_seq: u32,
-    /// client_msg_no; empty = no idempotency.
+    /// The `client_msg_no`. If empty, the message is not deduplicated.
     pub msg_no: Text,
+    /// Payload size in bytes.
     pub bytes: u32,
+    /// The deliberate error in the message, if any.
     pub defect: SendDefect,
+    /// The header flags of the message.
     pub flags: Flags,
+    /// Message lifetime in seconds. 0 means that the message does not expire.
     pub expire: u32,
-    /// Exactly these receive it; nobody is named for a message to everybody in a channel.
+    /// The exact set of recipients. Empty if the message is for the whole channel.
     pub audience: Vec<UserIx>,
-    /// A back end has it judged by the rights of its sender.
+    /// Whether the backend asked the server to check the sender's permissions.
     pub check_permissions: bool,
-    /// A batch is one payload: so many intents from here on carry the tag of this one.
+    /// On the first intent of a batch send, the number of consecutive intents in the batch. 0 on all other intents.
+    ///
+    /// All messages of a batch share one payload, which carries the tag of the first intent.
     pub batch: u32,
 }
 
-/// What is wrong with an intent on purpose.
+/// A deliberate error in a SEND, used to test that the server rejects it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SendDefect {
+    /// The SEND is valid.
     #[default]
     None,
-    /// The key of an earlier intent with another payload.
+    /// The SEND reuses the `client_msg_no` of an earlier intent with a different payload.
     Conflict,
+    /// The signature (`msg_key`) is wrong.
     Signature,
+    /// The channel ID is invalid or reserved.
     ChannelId,
+    /// The channel type is not supported.
     ChannelType,
-    /// The payload is longer than allowed.
+    /// The payload exceeds the size limit.
     Size,
 }
 
-/// The token of the manager, where there is one.
+/// The manager token that the server uses if the scenario enables one.
 pub const MANAGER_TOKEN: &str = "the manager's token";
 
-/// One connection.
+/// One client connection.
 #[derive(Clone, Debug, Default)]
 pub struct ConnInfo {
+    /// Index of the device that opened the connection.
     pub device: u32,
+    /// The user that the device logs in as.
     pub user: UserIx,
+    /// The protocol version that the client requests.
     pub version: u8,
+    /// The owner shard: the node index in the high four bits and the shard index in the low four bits.
     pub shard: u8,
+    /// The owner process: the node index in the high 32 bits and the incarnation in the low 32 bits.
     pub incarnation: u64,
-    /// When the client opened it.
+    /// Time at which the client opened the connection.
     pub opened: u64,
+    /// The device flag (0 app, 1 web, 2 PC).
     pub flag: u8,
+    /// The device ID that the client sends in CONNECT.
     pub device_id: Text,
-    /// What CONNECT carried; none when there was none.
+    /// The token sent in CONNECT, or `None` if the client sent no CONNECT.
     pub token: Option<Text>,
-    /// The most bytes that waited to be written to it, and were not credited.
+    /// Peak size of the output buffer as the shard saw it: bytes written but not yet reported as drained.
     pub peak_buffered: u64,
-    /// When the first byte was written that its client, or the kernel, has not taken yet.
+    /// Time at which the shard wrote the oldest byte that the client or the kernel has not accepted yet.
     pub buffered_since: u64,
-    /// About so many of those that wait are messages; the others answer what the client said.
+    /// Estimated number of buffered bytes that belong to RECV frames. The rest are responses to the client's requests.
     pub buffered_push_bytes: u64,
 }
 
 impl ConnInfo {
-    /// The node at its other end.
+    /// Returns the index of the node that the client is connected to.
     #[must_use]
     pub const fn node(&self) -> u8 {
         self.shard >> 4
     }
 }
 
-/// A channel, or the commands of one.
+/// A channel, or the command channel that belongs to one.
 #[derive(Clone, Debug)]
 pub struct Channel {
+    /// The stored channel ID and the channel type.
     pub key: ChannelKey,
-    /// Both parties of a person or agent channel; the visitor of a visitors or customer service channel; nobody otherwise.
+    /// Both participants of a person or agent channel, or the visitor of a visitors or customer service channel. Empty
+    /// for other types.
     pub users: Vec<UserIx>,
-    /// The channel whose commands these are.
+    /// The parent channel if this is a command channel, otherwise `None`.
     pub origin: Option<ChannelIx>,
 }
 
 impl Channel {
-    /// Its two parties, if nobody else can take part in it.
+    /// Returns the two participants of a person or agent channel, or `None` for other channel types.
     #[must_use]
     pub fn pair(&self) -> Option<&[UserIx]> {
         matches!(self.key.kind, channel_type::PERSON | channel_type::AGENT).then_some(&self.users)
     }
 }
 
-/// An API call and what was known when it began and ended.
+/// An API call, with the state of the run at its start and its end.
 #[derive(Clone, Debug)]
 pub struct Call {
+    /// The request that the caller sent.
     pub request: ApiRequest,
-    /// The node that was asked.
+    /// Index of the node that received the call.
     pub node: usize,
+    /// Time at which the caller sent the request.
     pub started: u64,
-    /// When its shard read it.
+    /// Time at which a shard read the request, or `None` if no shard did.
     pub accepted: Option<u64>,
+    /// Time of the response, or `None` if there was none.
     pub ended: Option<u64>,
+    /// The response, or `None` if there was none.
     pub response: Option<ApiResponse>,
-    /// For each channel it may read: the last acknowledged seq when it began, and the last written one when it ended.
+    /// One entry per channel that the call may read: `(channel, last acknowledged seq at the start, last written seq at
+    /// the end)`.
     pub bounds: Vec<(ChannelIx, u64, u64)>,
-    /// Everything it returned was durable when it was answered.
+    /// Whether all returned messages were durable at the time of the response.
     pub durable: bool,
+    /// Whether the process exited before it responded.
     pub lost: bool,
-    /// The message that it sends; the first one of a batch.
+    /// The message that the call sends, if any. For a batch send, the first message.
     pub intent: Option<IntentIx>,
-    /// Earliest and latest calendar time while it lasted, ms.
+    /// Earliest and latest wall-clock time during the call, in Unix milliseconds.
     pub wall: (u64, u64),
-    /// What was wrong with the message when its sending was answered.
+    /// The checks that failed when the server responded to a send call.
     pub violations: ViolationFlags,
 }
 
 impl Call {
+    /// Creates a pending call to node 0 that starts at time `started`.
     #[must_use]
     pub fn new(request: ApiRequest, started: u64) -> Self {
         Self {
@@ -160,56 +193,65 @@ impl Call {
         }
     }
 
-    /// A call that was answered, for histories made by hand.
+    /// Creates a call that already has a response. Used for handwritten histories in tests.
     #[must_use]
     pub fn completed(request: ApiRequest, started: u64, ended: u64, response: ApiResponse) -> Self {
         Self { ended: Some(ended), response: Some(response), ..Self::new(request, started) }
     }
 }
 
-/// Facts that a check found wrong when something left a shard.
+/// A bit set of the checks that failed when a frame or an API response left a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ViolationFlags(pub u16);
 
 impl ViolationFlags {
-    /// No row of that channel and seq is on the disk.
+    /// The disk has no log row for this channel and seq.
     pub const ABSENT: u16 = 1;
-    /// The row may be lost by a crash at this instant.
+    /// A crash at this moment could lose the row.
     pub const NOT_DURABLE: u16 = 1 << 1;
-    /// The row holds something else.
+    /// The stored row or the frame does not match the message that was sent.
     pub const ROW_MISMATCH: u16 = 1 << 2;
-    /// A participant has no membership row.
+    /// A participant of the channel has no durable membership row.
     pub const NO_MEMBERSHIP: u16 = 1 << 3;
+    /// The signature of the RECV is invalid.
     pub const SIGNATURE: u16 = 1 << 4;
+    /// The payload does not decrypt to the expected bytes.
     pub const PAYLOAD: u16 = 1 << 5;
+    /// The channel ID is not the one that this recipient should see.
     pub const CHANNEL_ID: u16 = 1 << 6;
+    /// The sender's uid is wrong.
     pub const FROM_UID: u16 = 1 << 7;
+    /// The timestamp differs from the stored one.
     pub const TIMESTAMP: u16 = 1 << 8;
+    /// The header flags are wrong.
     pub const FLAGS: u16 = 1 << 9;
-    /// It names a client_seq or client_msg_no that was never sent on this device.
+    /// The SENDACK names a `client_msg_no` that the device did not send, or reports success for an invalid SEND.
     pub const UNSOLICITED: u16 = 1 << 10;
+    /// The user is not a recipient of the message.
     pub const NOT_FOR_USER: u16 = 1 << 11;
 
     const NAMES: [&'static str; 12] = [
-        "no such row on disk",
+        "row not found on disk",
         "row not durable",
-        "row on disk differs",
+        "row on disk does not match",
         "a participant has no membership row",
         "wrong signature",
         "payload does not decrypt to what was sent",
-        "wrong channel id for this recipient",
-        "wrong from uid",
+        "wrong channel ID for this recipient",
+        "wrong sender uid",
         "timestamp differs from the stored one",
         "wrong header flags",
-        "answers something never asked",
-        "user takes no part in the channel",
+        "response does not match any valid request",
+        "user is not a recipient of the message",
     ];
 
+    /// Returns whether any of the flags in `bits` is set.
     #[must_use]
     pub const fn has(self, bits: u16) -> bool {
         self.0 & bits != 0
     }
 
+    /// Returns comma-separated descriptions of the flags that are set.
     #[must_use]
     pub fn names(self) -> String {
         let set_flags = Self::NAMES.iter().enumerate().filter(|(i, _)| self.0 & (1 << i) != 0);
@@ -217,268 +259,362 @@ impl ViolationFlags {
     }
 }
 
-/// The cursors of a user's row of a channel.
+/// The state and cursors of a membership row, which links a user to a channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cursors {
+    /// Whether the membership is active. `false` after the user left or was put on the deny list.
     pub live: bool,
+    /// The first seq of the channel that belongs to this membership.
     pub join: u64,
+    /// Seq up to which the user has read the channel.
     pub read: u64,
+    /// Seq up to which the user has deleted the conversation.
     pub deleted: u64,
 }
 
-/// One thing that happened.
+/// An event that the simulator observed during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The server wrote CONNACK.
+    /// The server wrote a CONNACK.
     Connack {
+        /// The client connection.
         conn: ConnIx,
+        /// The reason code. 1 means success.
         reason: u8,
     },
-    /// Every shard knows that space is low; or one has learned that it is there again.
+    /// All shards now know that disk space is low, or the first shard learned that it is no longer low.
     DiskSpace {
+        /// Whether disk space is low.
         low: bool,
     },
-    /// The server handled the last byte of a SEND.
+    /// The server processed the last byte of a SEND.
     SendIn {
+        /// The sender's connection.
         conn: ConnIx,
+        /// The message in the SEND.
         intent: IntentIx,
     },
+    /// The server wrote a SENDACK.
     AckOut {
+        /// The sender's connection.
         conn: ConnIx,
+        /// The message that the SENDACK responds to.
         intent: IntentIx,
+        /// The message ID in the SENDACK.
         id: i64,
+        /// The message seq in the SENDACK. 0 if the message was not stored.
         seq: u64,
+        /// The reason code. 1 means success.
         reason: u8,
+        /// The checks that failed when the frame was written.
         violations: ViolationFlags,
     },
+    /// The server wrote a RECV.
     RecvOut {
+        /// The recipient's connection.
         conn: ConnIx,
+        /// The channel of the message.
         channel: ChannelIx,
+        /// The message seq. 0 for a message that is not stored.
         seq: u64,
+        /// The message ID.
         id: i64,
+        /// The intent that produced the message.
         intent: IntentIx,
+        /// Whether the frame has the DUP flag, which marks a redelivery.
         dup: bool,
+        /// The checks that failed when the frame was written.
         violations: ViolationFlags,
     },
-    /// So many of the RECVs of the turn that ends come from pages: their connections had missed them.
+    /// In the turn that just ended, a shard sent RECVs from the log to connections that had missed those messages.
     CaughtUp {
+        /// The shard, encoded like [`ConnInfo::shard`].
         shard: u8,
+        /// Number of such RECVs.
         messages: u64,
     },
-    /// An EVENT was written; `call` is the first one that said it.
+    /// The server wrote an EVENT.
     EventOut {
+        /// The recipient's connection.
         conn: ConnIx,
+        /// Index in [`History::calls`] of the first call that submitted the event.
         call: u32,
     },
-    /// The server handled the last byte of a RECVACK.
+    /// The server processed the last byte of a RECVACK.
     RecvAckIn {
+        /// The recipient's connection.
         conn: ConnIx,
+        /// The acknowledged message ID.
         id: i64,
     },
+    /// The server processed a PING.
     PingIn {
+        /// The client connection.
         conn: ConnIx,
     },
+    /// The server wrote a PONG.
     PongOut {
+        /// The client connection.
         conn: ConnIx,
     },
-    /// The core asked for the close.
+    /// The core asked the runtime to close a connection.
     CloseOut {
+        /// The client connection.
         conn: ConnIx,
+        /// The core's reason for closing it.
         reason: CloseReason,
     },
-    /// The client or the network ended it.
+    /// The client or the network ended a connection.
     ConnBroken {
+        /// The client connection.
         conn: ConnIx,
     },
-    /// The client did not read (`on`), or reads again.
+    /// A client stopped or resumed reading from its connection.
     Frozen {
+        /// The client connection.
         conn: ConnIx,
+        /// `true` if the client stopped reading, `false` if it resumed.
         on: bool,
     },
-    /// DISCONNECT was written.
+    /// The server wrote a DISCONNECT.
     Disconnect {
+        /// The client connection.
         conn: ConnIx,
+        /// The reason code in the frame.
         reason: u8,
     },
-    /// Nothing was heard of a connection for so long: when the core closed it as idle, or when it should have.
+    /// The core closed a connection as idle, or left one open for longer than the idle timeout.
     ConnIdle {
+        /// The client connection.
         conn: ConnIx,
-        /// ns.
+        /// Time without input from the client, in nanoseconds.
         duration: u64,
+        /// `true` if the core closed the connection, `false` if it should have but did not.
         closed: bool,
     },
-    /// A user's row of a channel was written over another one.
+    /// An existing membership row was overwritten.
     CursorsChanged {
+        /// The user of the row.
         user: UserIx,
+        /// The channel of the row.
         channel: ChannelIx,
+        /// The previous contents of the row.
         old: Cursors,
+        /// The new contents of the row.
         new: Cursors,
-        /// Last seq of the channel that was written by then.
+        /// The last written seq of the channel at that time.
         last: u64,
     },
-    /// The same of how far they have taken a channel's commands.
+    /// A user's cursor in a command channel changed on disk.
     CommandCursorChanged {
+        /// The user of the cursor.
         user: UserIx,
+        /// The channel of the cursor.
         channel: ChannelIx,
+        /// The previous acknowledged seq.
         old: u64,
+        /// The new acknowledged seq.
         new: u64,
     },
-    /// A write left the core against the protocol.
+    /// The core wrote data that violates the wire protocol.
     ProtocolViolation {
+        /// The client connection.
         conn: ConnIx,
+        /// A description of the invalid data.
         reason: &'static str,
     },
-    /// A row of a channel's log was written, not yet durable.
+    /// A row of a channel's log was written. The row is not durable yet.
     Stored {
+        /// The channel of the log.
         channel: ChannelIx,
+        /// The seq of the row.
         seq: u64,
+        /// The intent that produced the message.
         intent: IntentIx,
+        /// The message ID.
         id: i64,
-        /// Whose disk got it first.
+        /// Index of the node that wrote the row first.
         node: u8,
     },
-    /// A log row that no client asked for, or that does not decode.
+    /// A log row was written that cannot be decoded or that matches no valid SEND.
     PhantomRow {
+        /// Number of the write batch that contains the row.
         batch: u64,
+        /// A description of the invalid row.
         reason: &'static str,
     },
-    /// A head row says `distributed` although a push below it has not arrived.
+    /// A head row marks messages as distributed although the push of one of them is still in flight.
     EarlyDistributed {
+        /// The channel of the head row.
         channel: ChannelIx,
+        /// The `distributed` seq in the head row.
         distributed: u64,
+        /// The lowest seq whose push has not arrived.
         in_flight: u64,
     },
-    /// The process died; batches above `kept` are gone.
+    /// A process exited for any reason, including a graceful shutdown.
     Crash {
+        /// Index of the node.
         node: u8,
+        /// Number of the last write batch that remains on disk. Later batches are lost.
         last_surviving_batch: u64,
     },
+    /// A process started.
     Boot {
+        /// The new process, encoded like [`ConnInfo::incarnation`].
         incarnation: u64,
     },
-    /// The process is about to end after a graceful stop, and has nothing left to hand on.
+    /// A process is about to exit after a graceful shutdown and has nothing to redeliver after the restart.
     Drained,
-    /// The last shard of the process serves: until then those that do may have to refuse for it.
+    /// The last shard of a process became ready. Before this, ready shards may have to reject requests that need the
+    /// other shards.
     Ready,
-    /// The process of a node was told to stop; and it ends, because it has, or because it took too long.
+    /// A process was told to shut down.
     Stopping {
+        /// Index of the node.
         node: u8,
     },
+    /// A process is exiting because its graceful shutdown completed or timed out.
     Stopped {
+        /// Index of the node.
         node: u8,
     },
-    /// A shard was told that a write failed.
+    /// A shard was notified that a write failed.
     WriteFailed {
+        /// The shard, encoded like [`ConnInfo::shard`].
         shard: u8,
     },
+    /// A shard halted after a storage failure, so its process will exit.
     Halted {
+        /// The shard, encoded like [`ConnInfo::shard`].
         shard: u8,
     },
-    /// Faults have ended; clients behave.
+    /// The recovery phase started: all faults have ended and clients behave correctly from now on.
     RecoveryStarted,
-    /// Of several nodes: this one began to serve a slot, or ceased to.
+    /// A node of a cluster gained or lost the leadership of a slot.
     Leadership {
+        /// The slot number.
         slot: u16,
+        /// Index of the node.
         node: u8,
+        /// `true` if the node started to serve the slot, `false` if it stopped.
         on: bool,
     },
 }
 
 impl Event {
-    /// What is in memory only begins anew: a process started, or another node took over.
+    /// Returns whether in-memory state starts empty after this event, because a process started or a slot got a new
+    /// leader.
     #[must_use]
     pub const fn resets_volatile_state(&self) -> bool {
         matches!(self, Self::Boot { .. } | Self::Leadership { on: true, .. })
     }
 }
 
-/// The first SEND to a channel takes some twenty turns of shards one after another: where each waits for so long, its deadline passes.
+/// Input delay from which a shard counts as overloaded, in nanoseconds.
+///
+/// The first SEND to a channel needs about 20 consecutive shard turns. If each turn is delayed this long, the SEND
+/// times out.
 pub const OVERLOAD_THRESHOLD: u64 = wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64 / 20;
 
-/// The whole run.
+/// The complete record of one run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// The uid of each user, indexed by [`UserIx`].
     pub users: Vec<Text>,
+    /// Reverse index of `users`.
     pub user_by_uid: BTreeMap<Text, UserIx>,
+    /// All channels, indexed by [`ChannelIx`].
     pub channels: Vec<Channel>,
-    /// The channels of two parties, by each of these; under `None` all other channels.
+    /// The person and agent channels of each user. The key `None` holds all channels of other types.
     pub channels_by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
+    /// Index of `channels` by stored channel ID. Ended generations are not included.
     pub channel_by_id: BTreeMap<Text, ChannelIx>,
-    /// The generations that are over (`generations/mod.rs`), by the ids of their committed messages.
+    /// Maps the ID of each message committed in an ended generation to that generation (see [`crate::generations`]).
     pub generation_by_message: BTreeMap<i64, ChannelIx>,
-    /// From when on each of them may have been gone.
+    /// Per ended generation, the earliest time at which it may have been deleted.
     pub generation_ends: BTreeMap<ChannelIx, u64>,
-    /// The channels that they are of.
+    /// The channels that have at least one ended generation.
     pub deleted: std::collections::BTreeSet<ChannelIx>,
+    /// All client connections, indexed by [`ConnIx`].
     pub conns: Vec<ConnInfo>,
+    /// All messages that clients and backends intended to send, indexed by [`IntentIx`].
     pub intents: Vec<Intent>,
+    /// All API calls, in the order in which they started.
     pub calls: Vec<Call>,
+    /// All events as `(time, event)`, in time order.
     pub events: Vec<(u64, Event)>,
-    /// What went wrong, from when to when.
+    /// The injected faults as `(kind, start, end)`.
     pub faults: Vec<(FaultKind, u64, u64)>,
-    /// The longest time a shard was allowed to do nothing; bounds in seconds are lengthened by it.
+    /// Upper bound on the time for which a shard was paused. Oracles add it to their time limits.
     pub pause_max: u64,
-    /// The longest time in which the disk may have made nothing durable: no row that is owed is paid meanwhile.
+    /// Upper bound on the time for which the disk completed no sync. No outbox entry completes during such a stall.
     pub stall_max: u64,
-    /// The longest time that mail takes from one shard to another without a fault.
+    /// Maximum latency of a message between two shards when there is no fault.
     pub shard_msg_latency_max: u64,
-    /// Bytes waiting for a client from which on it may lag, and beyond which it may be closed.
+    /// Output buffer limits of one connection, in bytes: the size at which it may be marked as lagging, and the size
+    /// above which it may be closed.
     pub output_buffer_limits: (u64, u64),
-    /// How much the shards did at once.
+    /// The page sizes of the shards, which limit how much work they do in one step.
     pub page_sizes: PageSizes,
-    /// Of each node.
+    /// Number of shards per node.
     pub shards: u8,
-    /// Conversations of one answer, if anybody may have more.
+    /// Maximum number of conversations per response if the scenario reduces it. `None` for the default, which no
+    /// simulated user reaches.
     pub conversations_max: Option<usize>,
-    /// The same for all clients of a shard.
+    /// Maximum total size of the output buffers of one shard, in bytes.
     pub shard_output_buffer_max: u64,
-    /// What one user may do.
+    /// The per-user rate limits.
     pub rate_limits: UserLimits,
-    /// Nothing goes wrong in this run.
+    /// Whether the run has no faults, apart from hook faults.
     pub fault_free: bool,
-    /// Channels are deleted in it.
+    /// Whether the scenario deletes channels.
     pub has_deletes: bool,
-    /// Messages that were refused because queues were full or the disk was behind.
+    /// Number of messages rejected because a queue was full or the disk was too slow.
     pub overload_refusals: u64,
-    /// When the processor was given more than it could do: spans, in order and apart, in which inputs waited for [`OVERLOAD_THRESHOLD`] or longer
-    /// although their shard never rested.
+    /// Sorted, disjoint intervals of CPU overload, in which inputs waited for at least [`OVERLOAD_THRESHOLD`] although
+    /// their shard was never idle.
     pub overloaded: Vec<(u64, u64)>,
-    /// Spans, ns, in which one shard was continuously at a scenario's reduced limit of loads in flight. See
+    /// Intervals in which one shard was continuously at a scenario's reduced limit of loads in flight. See
     /// [`History::record_throttled`].
     pub throttled: Vec<(u64, u64)>,
-    /// So many of them; none counts as one.
+    /// Number of nodes. 0 is treated as 1.
     pub nodes: usize,
+    /// Number of slots. 0 is treated as 1.
     pub slots: u16,
-    /// When which node began to serve a slot, or ceased to.
+    /// All slot leadership changes as `(time, slot, node, gained)`.
     pub leader_changes: Vec<(u64, u16, u8, bool)>,
+    /// The records that exist only for a cluster.
     pub cluster: cluster::ClusterHistory,
-    /// Channels that have a head row on the disk in the end.
+    /// The channels that have a head row on some disk at the end of the run.
     pub heads: Vec<ChannelKey>,
-    /// CONNECT needs a token; a message needs the receiver's permission.
+    /// Whether CONNECT requires a valid token.
     pub token_auth: bool,
-    /// There is a manager token.
+    /// Whether a manager token is configured.
     pub manager_token: bool,
+    /// Whether a message in a person channel requires the sender to be on the recipient's allow list, unless the
+    /// recipient has `allow_stranger`.
     pub person_whitelist: bool,
-    /// What receivers and checkers saw.
+    /// The calls that hook receivers and interceptors received.
     pub hooks: hooks::HookHistory,
-    /// What the accepted changes of a back end amount to, worked out when somebody asks.
+    /// Cache for [`History::model()`], filled on first use.
     pub model: OnceLock<Model>,
 }
 
 impl History {
-    /// There are several nodes.
+    /// Returns whether the run has more than one node.
     #[must_use]
     pub const fn is_cluster(&self) -> bool {
         self.nodes > 1
     }
 
-    /// The slot of a uid, or of the id of a channel.
+    /// Returns the slot that a uid or a channel ID hashes to.
     #[must_use]
     pub fn slot(&self, key: &str) -> u16 {
         wukong_api::ids::slot_of(key, self.slots.max(1)).0
     }
 
-    /// When which node began to serve a slot, or ceased to.
+    /// Returns the leadership changes of `slot` as `(time, node, gained)`, in time order.
     pub fn leader_changes_of(&self, slot: u16) -> impl DoubleEndedIterator<Item = (u64, u8, bool)> {
         self.leader_changes
             .iter()
@@ -486,7 +622,9 @@ impl History {
             .map(|(at, _, node, on)| (*at, *node, *on))
     }
 
-    /// An input arrived at a shard, which came to read it only now.
+    /// Records that a shard read at time `now` an input that arrived at time `arrived`.
+    ///
+    /// A delay of at least [`OVERLOAD_THRESHOLD`] is added to [`History::overloaded`].
     pub fn record_input_delay(&mut self, arrived: u64, now: u64) {
         if now - arrived < OVERLOAD_THRESHOLD {
             return;
@@ -498,34 +636,39 @@ impl History {
         self.overloaded.push((from, now));
     }
 
-    /// How much of this span the processor was behind.
+    /// Returns for how many nanoseconds between `from` and `to` the CPU was overloaded.
     #[must_use]
     pub fn overloaded_within(&self, from: u64, to: u64) -> u64 {
         self.overloaded.iter().map(|(a, b)| (*b).min(to).saturating_sub((*a).max(from))).sum()
     }
 
-    /// Records that a shard had `PageSizes::loads` loads in flight without interruption from `from` to `to`, ns.
+    /// Records that a shard had `PageSizes::loads` loads in flight without interruption from `from` to `to`.
     ///
-    /// With `page_size=2` a shard reads at most 4 rows or ranges at a time instead of about a million, which an ordinary
-    /// workload can saturate. Saturation of the server's real limit is not recorded, so it excuses nothing. Neither is
-    /// saturation in a cluster, where one node would excuse the timeouts of all others.
+    /// With `page_size=2`, a shard reads at most 4 rows or ranges at a time instead of about a million, and an ordinary
+    /// workload can saturate that limit. Saturation of the production limit is not recorded, so oracles do not accept
+    /// it as a reason for a timeout. Saturation in a cluster is not recorded either, because one saturated node would
+    /// justify the timeouts of all others.
     pub fn record_throttled(&mut self, from: u64, to: u64) {
         if self.nodes <= 1 && self.page_sizes.loads < PageSizes::default().loads && to - from >= OVERLOAD_THRESHOLD {
             self.throttled.push((from, to));
         }
     }
 
-    /// Whether one uninterrupted span of [`History::throttled`] covers more than half of the time from `from` to `to`.
+    /// Returns whether a single interval of [`History::throttled`] covers more than half of the time from `from` to
+    /// `to`.
     #[must_use]
     pub fn was_throttled(&self, from: u64, to: u64) -> bool {
         self.throttled.iter().any(|(a, b)| (*b).min(to).saturating_sub((*a).max(from)) > (to - from) / 2)
     }
 
-    /// What channels, lists and tokens may have been when.
+    /// Returns the model of the possible states of channels, lists and tokens over time.
+    ///
+    /// The model is built on the first call and then cached, so call this only after the run has finished.
     pub fn model(&self) -> &Model {
         self.model.get_or_init(|| Model::new(self))
     }
 
+    /// Returns the index of the user `uid`, adding the user if it is new.
     pub fn intern_user(&mut self, uid: &str) -> UserIx {
         if let Some(i) = self.user_ix(uid) {
             return i;
@@ -535,13 +678,15 @@ impl History {
         (self.users.len() - 1) as UserIx
     }
 
-    /// The channel of two users, known from now on.
+    /// Returns the index of the person channel of users `a` and `b`, adding the channel if it is new.
     pub fn intern_person_channel(&mut self, a: UserIx, b: UserIx) -> ChannelIx {
         let id = channel::compose(&self.users[a as usize], &self.users[b as usize]);
         self.intern_channel(ChannelKey { id, kind: channel_type::PERSON }, vec![a, b])
     }
 
-    /// A channel by its stored id, known from now on; `users` as [`Channel`] has them.
+    /// Returns the index of the channel with the stored ID in `key`, adding the channel if it is new.
+    ///
+    /// `users` becomes [`Channel::users`] of a new channel.
     pub fn intern_channel(&mut self, key: ChannelKey, users: Vec<UserIx>) -> ChannelIx {
         if let Some(i) = self.channel_by_id.get(&key.id) {
             return *i;
@@ -557,7 +702,9 @@ impl History {
         ix
     }
 
-    /// The channels that may hold something for a user, in order: those of commands, or the others.
+    /// Returns the sorted channels that may contain messages for `user`.
+    ///
+    /// If `commands` is `true`, returns only command channels. Otherwise returns only ordinary channels.
     #[must_use]
     pub fn channels_of(&self, user: UserIx, commands: bool) -> Vec<ChannelIx> {
         let all =
@@ -568,7 +715,7 @@ impl History {
         all
     }
 
-    /// The channel of a channel's commands.
+    /// Returns the index of the command channel of `channel`, adding it if it is new.
     pub fn intern_command_channel(&mut self, channel: ChannelIx) -> ChannelIx {
         let c = &self.channels[channel as usize];
         let key = ChannelKey { id: channel::command_id(&c.key.id), kind: c.key.kind };
@@ -578,13 +725,14 @@ impl History {
         ix
     }
 
-    /// The channel that a log belongs to, be it of commands or not.
+    /// Returns the parent of a command channel, or `channel` itself if it is not a command channel.
     #[must_use]
     pub fn origin(&self, channel: ChannelIx) -> ChannelIx {
         self.channels[channel as usize].origin.unwrap_or(channel)
     }
 
-    /// How a user names a channel, and is shown it: of two parties the other one.
+    /// Returns the channel ID that `user` sends and receives. In a person or agent channel, this is the uid of the
+    /// other participant.
     #[must_use]
     pub fn client_channel_id(&self, channel: ChannelIx, user: UserIx) -> Text {
         let c = &self.channels[self.origin(channel) as usize];
@@ -596,7 +744,10 @@ impl History {
         }
     }
 
-    /// Which intent a stored or pushed payload is: those of a batch differ by their channel.
+    /// Returns the intent of a stored or delivered payload that has the given `tag`, or `None` if there is no such
+    /// intent.
+    ///
+    /// The intents of a batch share one tag, so `channel` selects among them.
     #[must_use]
     pub fn intent_of(&self, tag: IntentIx, channel: Option<ChannelIx>) -> Option<IntentIx> {
         let first = self.intents.get(tag as usize)?;
@@ -608,29 +759,31 @@ impl History {
         })
     }
 
+    /// Returns the index of the user `uid`, or `None` if the user is unknown.
     #[must_use]
     pub fn user_ix(&self, uid: &str) -> Option<UserIx> {
         self.user_by_uid.get(uid.as_bytes()).copied()
     }
 
-    /// The generation of `channel` that a message belongs to.
+    /// Returns the ended generation that contains message `id`, or `channel` if no ended generation does.
     #[must_use]
     pub fn generation(&self, channel: ChannelIx, id: i64) -> ChannelIx {
         self.generation_by_message.get(&id).copied().unwrap_or(channel)
     }
 
-    /// The channel of which this is a generation.
+    /// Returns the channel that `generation` belongs to.
     #[must_use]
     pub fn channel_of_generation(&self, generation: ChannelIx) -> ChannelIx {
         self.channel_by_id.get(&self.channels[generation as usize].key.id).copied().unwrap_or(generation)
     }
 
-    /// So much waited for the client that it may have been called lagging.
+    /// Returns whether the output buffer of `conn` ever exceeded the lag threshold.
     #[must_use]
     pub fn may_have_lagged(&self, conn: ConnIx) -> bool {
         self.conns[conn as usize].peak_buffered > self.output_buffer_limits.0
     }
 
+    /// Describes a connection for violation messages.
     #[must_use]
     pub fn show_conn(&self, conn: ConnIx) -> String {
         let info = &self.conns[conn as usize];
@@ -643,19 +796,21 @@ impl History {
         )
     }
 
+    /// Returns the stored ID of a channel for violation messages, or `?` if the index is unknown.
     #[must_use]
     pub fn show_channel(&self, channel: ChannelIx) -> String {
         self.channels.get(channel as usize).map_or_else(|| "?".into(), |c| c.key.id.to_string())
     }
 }
 
-/// A broken guarantee.
+/// A violation of an invariant, found by an oracle or by the simulator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Name of the invariant, such as `INV-4`.
     pub invariant: &'static str,
-    /// ns of the run.
+    /// Time of the violation, in nanoseconds since the start of the run.
     pub at: u64,
+    /// A description of what was observed.
     pub message: String,
 }
 

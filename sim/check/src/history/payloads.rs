@@ -2,7 +2,7 @@
 
 use super::IntentIx;
 
-/// Tag that every payload begins with: which intent it is.
+/// Parses the tag at the start of a payload: the intent index as 8 hex digits. Returns `None` if there is no valid tag.
 #[must_use]
 pub fn tag(payload: &[u8]) -> Option<IntentIx> {
     let text = core::str::from_utf8(payload.get(..8)?).ok()?;

@@ -1,5 +1,8 @@
-//! INV-15 of reads: a message is stored with the audience that it was sent to, and nobody else is shown it. Pushes are judged by `recipients`
-//! and `stream_events`; that pages and counts are right without what is hidden, by `message_sync`, `message_lookup` and `conversation_sync`.
+//! Checks INV-15 for reads: a message is stored with the audience that it was sent to, and no read returns it to a user
+//! outside that audience.
+//!
+//! The `recipients` and `stream_events` oracles check pushes. The `message_sync`, `message_lookup` and
+//! `conversation_sync` oracles check that pages and unread counts are correct when messages are hidden.
 
 use super::{Logs, violation};
 use crate::history::payloads::tag;
@@ -10,7 +13,9 @@ use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::store::Record;
 use wukong_proto::Text;
 
-/// Whether a read for this user shows the message.
+/// Returns whether a read for `uid` may return the message.
+///
+/// A message with an audience is also visible to its sender, to the system uid and to reads without a uid.
 pub(super) fn is_visible_to(uid: &Text, r: &Record) -> bool {
     r.audience().is_empty() || r.audience().contains(uid) || ["", SYSTEM_UID, &r.from_uid].contains(&uid.as_str())
 }
@@ -22,7 +27,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let expected: BTreeSet<&str> = intent.audience.iter().map(|user| h.users[*user as usize].as_str()).collect();
         checked += u64::from(!expected.is_empty());
         if expected != r.viewers().collect() {
-            return violation("INV-15", u64::MAX, format!("{r:?} was meant for {expected:?}"));
+            return violation("INV-15", u64::MAX, format!("stored record {r:?} should have the audience {expected:?}"));
         }
     }
     for call in &h.calls {
@@ -40,7 +45,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             _ => None,
         };
         if let Some(r) = leaked {
-            let message = format!("{uid} is shown seq {}, which is for {:?}: {:?}", r.seq, r.audience(), call.request);
+            let message = format!(
+                "read for {uid} returned seq {}, whose audience is {:?}: {:?}",
+                r.seq,
+                r.audience(),
+                call.request
+            );
             return violation("INV-15", call.ended.unwrap_or(call.started), message);
         }
     }

@@ -1,5 +1,7 @@
-//! AVAILABILITY: without faults a cluster refuses nothing for its own sake, at whatever node it is asked; and a rolling restart costs no
-//! message its SENDACK. That no SEND ends with SystemError without faults is judged by `send_progress`.
+//! Checks AVAILABILITY: without faults, no node of a cluster rejects a SEND, API call or login as busy or unavailable,
+//! unless a queue is full. During a rolling restart, no SEND that can be retried fails with SystemError or RateLimit.
+//!
+//! The `send_progress` oracle checks that no SEND fails with SystemError in a run without faults.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::fault_windows::FaultWindows;
@@ -21,7 +23,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         checked += 1;
         limited += u64::from(send.reason == Some(ReasonCode::RATE_LIMIT.0));
         if limited > h.overload_refusals {
-            return violation(INVARIANT, send.to, format!("message {}: RateLimit, and no queue was full", send.intent));
+            return violation(
+                INVARIANT,
+                send.to,
+                format!("message {} got RateLimit although no queue was full", send.intent),
+            );
         }
     }
     for call in h
@@ -29,14 +35,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         .iter()
         .filter(|c| h.overload_refusals == 0 && matches!(c.response, Some(ApiResponse::Refused(Refusal::Busy))))
     {
-        // A node alone says so, too, when two of these meet.
+        // A standalone node also returns `Busy` when two of these requests conflict.
         let may_race = matches!(call.request, ApiRequest::ChangeList { .. } | ApiRequest::AppendEvent(_));
         let at = call.ended.unwrap_or(call.started);
         if !may_race && !overlaps_command_sync(h, call) && !fault_windows.is_disrupted(call.started, at) {
             return violation(
                 INVARIANT,
                 at,
-                format!("n{} is busy, and nothing is wrong: {:?}", call.node, call.request),
+                format!("n{} returned Busy without a fault or overload: {:?}", call.node, call.request),
             );
         }
     }
@@ -44,13 +50,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         if let Event::CloseOut { conn, reason: CloseReason::ConnectUnavailable | CloseReason::AuthTimeout } = *event
             && !fault_windows.is_disrupted(h.conns[conn as usize].opened, *at)
         {
-            return violation(INVARIANT, *at, format!("{} is turned away, and nothing is wrong", h.show_conn(conn)));
+            return violation(INVARIANT, *at, format!("login on {} was rejected without a fault", h.show_conn(conn)));
         }
     }
     Ok(checked)
 }
 
-/// An acknowledgement of commands, and a sync of the same user at the same time (semantics 6.5.2).
+/// Returns whether `ack` is a command ack that overlaps a command sync of the same user (semantics 6.5.2).
 fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
     let ApiRequest::CommandAck { uid } = &ack.request else { return false };
     let syncs = h
@@ -60,7 +66,10 @@ fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
     syncs.filter(|c| Some(c.started) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.started <= at))
 }
 
-/// Of messages that can be repeated, at nodes that were not told to stop.
+/// Checks a run whose only fault is a rolling restart of three or more nodes.
+///
+/// Only messages that the server can retry are checked: persistent messages with a `client_msg_no`, sent to a node that
+/// was not shutting down.
 fn check_rolling_restart(h: &History) -> Result<u64, Violation> {
     let ([(FaultKind::RollingRestart, started, _)], 3.., []) = (&h.faults[..], h.nodes, &h.hooks.interceptors[..])
     else {
@@ -82,7 +91,7 @@ fn check_rolling_restart(h: &History) -> Result<u64, Violation> {
             return violation(
                 INVARIANT,
                 send.to,
-                format!("message {} on {}: {reason} in a rolling restart", send.intent, h.show_conn(conn)),
+                format!("message {} on {} got {reason} during a rolling restart", send.intent, h.show_conn(conn)),
             );
         }
     }

@@ -1,4 +1,5 @@
-//! INV-4 of batches: everybody whom the answer does not name was sent to, once.
+//! Checks INV-4 for batch sends: the message is stored exactly once for every recipient that the response does not list
+//! as failed. It is not stored for a failed recipient, unless the outcome is unknown.
 
 use super::{Logs, violation};
 use crate::history::payloads::tag;
@@ -9,7 +10,7 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut stored: BTreeMap<u32, u32> = BTreeMap::new();
     for (channel, log) in logs.iter().enumerate() {
-        // A channel that is made anew knows nothing of what it held before.
+        // Count per log, because a recreated channel does not deduplicate against its previous generation.
         let mut counts: BTreeMap<u32, u32> = BTreeMap::new();
         for i in log.iter().filter_map(|r| h.intent_of(tag(&r.payload)?, Some(channel as u32))) {
             *counts.entry(i).or_default() += 1;
@@ -31,13 +32,15 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             let refused = failed.iter().find(|(f, _)| f == uid);
             let is_valid = match refused {
                 None => count == 1,
-                // Of an unknown outcome nothing is known.
+                // With SystemError (15) the outcome is unknown, so any count is valid.
                 Some((_, reason)) => count == 0 || reason.0 == 15,
             };
             if !is_valid {
                 let at = call.ended.unwrap_or(call.started);
-                let message =
-                    format!("a batch to {uid}: stored {count} times, and answered {:?}", refused.map(|(_, r)| r));
+                let message = format!(
+                    "batch message to {uid} was stored {count} times; failure in the response: {:?}",
+                    refused.map(|(_, r)| r)
+                );
                 return violation("INV-4", at, message);
             }
         }

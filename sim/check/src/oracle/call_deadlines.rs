@@ -1,5 +1,5 @@
-//! CALL: whoever asks the API is answered in the time that a call has, also when nobody else asks anything; and when nothing held the
-//! call up the answer is not that its time is over.
+//! Checks CALL: every accepted API call gets a response by its deadline, even if the server is otherwise idle. The
+//! response is a timeout only if a fault or overload delayed the call.
 
 use super::{Logs, violation};
 use crate::clock::SEC;
@@ -8,13 +8,13 @@ use crate::history::{Call, Event, History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::Refusal;
 
-/// The deadline of a call, and what a clock may run slow by.
+/// The call timeout plus a margin for slow clocks.
 const RESPONSE_TIMEOUT: u64 = wukong_api::limits::CALL_TIMEOUT.as_nanos() as u64 + SEC;
-/// The deadline of a call on a clock that runs slightly fast, ns.
+/// The call timeout as measured by a clock that runs slightly fast, in nanoseconds.
 const EARLIEST_TIMEOUT: u64 = wukong_api::limits::CALL_TIMEOUT.as_nanos() as u64 / 1000 * 999;
-/// More than any call needs.
+/// Upper bound on the duration of a call that no fault delays.
 const CALL_DURATION_MAX: u64 = 6 * SEC;
-/// What the slowest disk takes to read and write one event.
+/// Time that the slowest simulated disk needs to read and write one stream event.
 const EVENT_DURATION_MAX: u64 = SEC / 10;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -25,13 +25,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     };
     let crashes: Vec<(u64, usize)> = h.events.iter().filter_map(crash).collect();
     let fault_windows = FaultWindows::new(h);
-    // Any backlog that the faults left must be gone by then, as for SENDs in `send_progress`.
+    // Any backlog that the faults left must be gone by `recovered`, as for SENDs in `send_progress`.
     let recovery_start = h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted);
     let recovered = recovery_start.map_or(u64::MAX, |(at, _)| at + CALL_DURATION_MAX + h.pause_max);
     let mut checked = 0;
     for call in &h.calls {
         let Some(accepted_at) = call.accepted else { continue };
-        // A process that ends answers nobody.
+        // A call without a response counts as pending only until its node crashes.
         let next_crash =
             crashes[crashes.partition_point(|(at, _)| *at < accepted_at)..].iter().find(|(_, node)| *node == call.node);
         let ended = call.ended.unwrap_or_else(|| next_crash.map_or(end, |(at, _)| *at));
@@ -42,7 +42,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(
                 "CALL",
                 deadline,
-                format!("not answered in time, by {late_ms} ms at least: {:?}", call.request),
+                format!("call missed its deadline by at least {late_ms} ms: {:?}", call.request),
             );
         }
         let timed_out = matches!(call.response, Some(ApiResponse::Refused(Refusal::Timeout)));
@@ -58,14 +58,17 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(
                 "CALL",
                 ended,
-                format!("its time was over, and nothing had held it up: {:?}", call.request),
+                format!("call timed out although no fault delayed it: {:?}", call.request),
             );
         }
     }
     Ok(checked)
 }
 
-/// Events of one message are stored one after the other: how many were unanswered when this one came in a time of trouble.
+/// Returns how many earlier events of the same message were still pending when `call` was accepted.
+///
+/// The events of a message are stored one at a time, so a fault can leave a queue of them. Returns 0 if `call` does not
+/// append an event, or was not accepted in a fault window.
 fn events_queued_ahead(h: &History, fault_windows: &FaultWindows, call: &Call, accepted_at: u64) -> u64 {
     let ApiRequest::AppendEvent(own) = &call.request else { return 0 };
     let is_same_message = |c: &&Call| matches!(&c.request, ApiRequest::AppendEvent(e) if e.client_msg_no == own.client_msg_no && e.channel_id == own.channel_id);
@@ -121,10 +124,10 @@ mod tests {
             check(&h, &[]).is_ok()
         };
         assert!(excused(PageSizes::all(2), 12, &[(2, 8)]));
-        assert!(!excused(PageSizes::default(), 12, &[(2, 12)]), "the server's own limit");
+        assert!(!excused(PageSizes::default(), 12, &[(2, 12)]), "the default limit excuses no timeout");
         assert!(!excused(PageSizes::all(2), 12, &[(2, 6), (7, 11)]), "the queue drained in between");
         assert!(!excused(PageSizes::all(2), 10, &[(2, 12)]), "timed out before the deadline");
-        assert!(!excused(PageSizes::all(2), 14, &[(2, 14)]), "answered after the deadline");
+        assert!(!excused(PageSizes::all(2), 14, &[(2, 14)]), "responded after the deadline");
     }
 
     #[test]

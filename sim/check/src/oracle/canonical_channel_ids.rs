@@ -1,4 +1,5 @@
-//! INV-43: a pair has one channel, whoever writes first; ids of commands and of their channels lead to each other.
+//! Checks INV-43: two users have exactly one person channel, regardless of which of them sends first. A channel id and
+//! the id of its command channel can be converted into each other.
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};
@@ -14,20 +15,24 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         if base_id.ends_with(channel::CMD_SUFFIX)
             || (base_id.len() != key.id.len() && *channel::command_id(base_id) != *key.id)
         {
-            return violation("INV-43", u64::MAX, format!("{} is no channel's commands", key.id));
+            return violation("INV-43", u64::MAX, format!("{} is not a valid command channel id", key.id));
         }
         if key.kind != t::PERSON {
             continue;
         }
         let Some((a, b)) = channel::split(base_id) else {
-            return violation("INV-43", u64::MAX, format!("{} is no pair", key.id));
+            return violation("INV-43", u64::MAX, format!("person channel id {} does not split into two uids", key.id));
         };
         let mut pair = [a, b];
         pair.sort_unstable();
         let wrong_order = *channel::compose(a, b) != *base_id || channel::compose(a, b) != channel::compose(b, a);
         let duplicate = pairs.insert((pair, base_id.len() != key.id.len()), &key.id);
         if wrong_order || duplicate.is_some() {
-            return violation("INV-43", u64::MAX, format!("{} and {duplicate:?} are channels of one pair", key.id));
+            return violation(
+                "INV-43",
+                u64::MAX,
+                format!("person channel id {} is not canonical, or duplicates {duplicate:?}", key.id),
+            );
         }
     }
     Ok(checked)

@@ -1,4 +1,5 @@
-//! INV-24: commands are in the log of their channel's commands, and nothing else is.
+//! Checks INV-24: commands (`sync_once` messages) are stored in the log of their command channel, and that log contains
+//! nothing else.
 
 use super::{Logs, violation};
 use crate::history::payloads::tag;
@@ -15,7 +16,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 intent.is_some_and(|i| h.intents[i as usize].channel == Some(h.channel_of_generation(channel as u32)));
             if r.flags.sync_once() != is_command_log || !belongs_here {
                 let name = h.show_channel(channel as u32);
-                let message = format!("{name} seq {}: {:?} does not belong here", r.seq, r.client_msg_no);
+                let message = format!("{name} seq {}: message {:?} is stored in the wrong log", r.seq, r.client_msg_no);
                 return violation("INV-24", u64::MAX, message);
             }
         }

@@ -1,5 +1,5 @@
-//! INV-37: a command that is stored for somebody is handed to them until an acknowledgement covers it; that of one channel takes nothing
-//! of another.
+//! Checks INV-37: command sync returns a user's stored command until an acknowledgment covers it. An acknowledgment for
+//! one channel does not affect the commands of another channel.
 
 use super::membership_rows::OutboxLag;
 use super::{Logs, kick, violation};
@@ -10,10 +10,10 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{channel, channel_type as t};
 use wukong_proto::Text;
 
-/// Seqs of commands that were handed out or acknowledged: user, channel of commands, when, up to where.
+/// Acknowledgments that may have taken effect, by user and command channel, as `(time, highest seq)`.
 type AckedSeqs = BTreeMap<(UserIx, ChannelIx), Vec<(u64, u64)>>;
 
-/// The last seq of each channel in the answer to one sync.
+/// The last seq of each channel in the response to one sync.
 type LastSeqs = Vec<(ChannelIx, u64)>;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -22,7 +22,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let possibly_acked = possibly_acked_seqs(h, &syncs);
     let mut certainly_acked: BTreeMap<(UserIx, ChannelIx), u64> = BTreeMap::new();
     let mut last_sync: BTreeMap<UserIx, Option<&Call>> = BTreeMap::new();
-    // Until when one of them was under way.
+    // By user: the time until which an earlier sync may still be running.
     let mut busy_until: BTreeMap<UserIx, u64> = BTreeMap::new();
     let mut checked = 0;
     let mut calls: Vec<&Call> = h.calls.iter().collect();
@@ -35,18 +35,18 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     checked += 1;
                     let returned = by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq)));
                     let at = call.ended.unwrap_or(call.started);
-                    let fail = |message: String| violation("INV-37", at, format!("commands of {uid}: {message}"));
+                    let fail = |message: String| violation("INV-37", at, format!("command sync of {uid}: {message}"));
                     if list.len() > *limit as usize {
-                        return fail(format!("{} of at most {limit}", list.len()));
+                        return fail(format!("returned {} commands, but the limit is {limit}", list.len()));
                     }
                     for (channel, seqs) in &returned {
                         let name = h.show_channel(*channel);
                         if seqs.windows(2).any(|w| w[1] != w[0] + 1) {
-                            return fail(format!("{name} skips: {seqs:?}"));
+                            return fail(format!("seqs of {name} are not consecutive: {seqs:?}"));
                         }
                         let acked_seq = certainly_acked.get(&(user, *channel)).copied().unwrap_or(0);
                         if seqs[0] <= acked_seq {
-                            return fail(format!("{name} seq {} comes again, acknowledged up to {acked_seq}", seqs[0]));
+                            return fail(format!("{name} seq {} was returned again after ack of {acked_seq}", seqs[0]));
                         }
                     }
                     let full = list.len() == *limit as usize;
@@ -69,12 +69,12 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         if let Some(seq) = first_missing {
                             let name = h.show_channel(*channel);
                             return fail(format!(
-                                "{name} seq {seq} is not told ({seqs:?}, stored up to {low}, taken {acked_max})"
+                                "{name} seq {seq} is missing (got {seqs:?}, stored to {low}, acked to {acked_max})"
                             ));
                         }
                     }
                 }
-                // Of two at once nobody knows which was remembered.
+                // If two syncs overlap, it is unknown which one stored its positions for the next ack.
                 let busy_until = busy_until.entry(user).or_default();
                 let is_exclusive = *busy_until < call.started;
                 *busy_until = (*busy_until).max(completion_time(h, call));
@@ -106,19 +106,21 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// From when on a call does nothing more. What one node has given up another may still carry out.
+/// Returns the time after which `call` can have no more effect.
+///
+/// In a cluster this can be after the response, because another node may still execute a call that has timed out.
 fn completion_time(h: &History, call: &Call) -> u64 {
     let op = if h.is_cluster() { h.model().op(call) } else { None };
     op.map(|op| op.ended).or(call.ended).unwrap_or(u64::MAX)
 }
 
-/// A sync that began later, at another node, may have come before this acknowledgement.
+/// Returns whether a sync that started after `ack`, on another node, may have been executed before `ack`.
 fn may_be_overtaken(h: &History, syncs: &[&Call], ack: &Call) -> bool {
     let ack_span = ack.started..ack.ended.unwrap_or(u64::MAX);
     h.is_cluster() && syncs.iter().any(|c| ack_span.contains(&c.started))
 }
 
-/// By user: the calls that ask for their commands.
+/// Returns the command sync calls of each user, indexed by user.
 fn syncs_by_user(h: &History) -> Vec<Vec<&Call>> {
     let mut all = vec![Vec::new(); h.users.len()];
     for call in &h.calls {
@@ -131,12 +133,13 @@ fn syncs_by_user(h: &History) -> Vec<Vec<&Call>> {
     all
 }
 
+/// Returns whether a restart or leader change reset in-memory state between `from` and `to`.
 fn was_restarted(h: &History, from: u64, to: u64) -> bool {
     let at = h.events.partition_point(|(at, _)| *at < from);
     h.events[at..].iter().take_while(|(at, _)| *at <= to).any(|(_, e)| e.resets_volatile_state())
 }
 
-/// Ids may be those of the channels or of their commands.
+/// Groups seqs by command channel. An id in `list` can name either the command channel or its base channel.
 fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> BTreeMap<ChannelIx, Vec<u64>> {
     let mut out: BTreeMap<ChannelIx, Vec<u64>> = BTreeMap::new();
     for (name, seq) in list {
@@ -147,7 +150,9 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
     out
 }
 
-/// Commands that were stored while a sync was under way, in channels that were not known as its user's when it began.
+/// Returns the commands that were stored during `sync` in channels that are not in its `bounds`.
+///
+/// These channels were not known to belong to the user when the sync started.
 fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
     let (first, until) = (h.events.partition_point(|(at, _)| *at < sync.started), completion_time(h, sync).min(until));
     let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
@@ -157,14 +162,17 @@ fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> i
     })
 }
 
-/// What may have been acknowledged: all that was handed out before an acknowledgement ended, and RECVACKs of masters.
+/// Returns the commands that may have been acknowledged.
+///
+/// An ack call may cover the result of every sync that started before the call completed. A RECVACK from a master
+/// device also acknowledges a command.
 fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
     let mut acked = AckedSeqs::new();
     let acks = h
         .calls
         .iter()
         .filter(|c| !matches!(c.response, Some(ApiResponse::Refused(wukong_api::error::Refusal::Invalid(_)))));
-    // By user and sync: the last seq of each channel in the answer. Computed once, not for every acknowledgement.
+    // By user and sync: the last seq of each channel in the response. Computed once, not for every ack.
     let last_seqs = |sync: &&Call| match &sync.response {
         Some(ApiResponse::Commands(list, _)) => {
             let seqs = by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq)));
@@ -187,7 +195,7 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
         for (sync, last_seqs) in user_syncs.filter(|(sync, _)| sync.started <= until) {
             match last_seqs {
                 Some(last_seqs) => last_seqs.iter().copied().for_each(&mut raise),
-                // Perhaps everything was handed out, and nobody heard it.
+                // The response is unknown, so the sync may have returned every command.
                 None => {
                     sync.bounds.iter().map(|(channel, ..)| (*channel, u64::MAX - 1)).for_each(&mut raise);
                     commands_in_new_channels(h, sync, until).for_each(&mut raise);
@@ -216,7 +224,9 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
     acked
 }
 
-/// Up to where the commands of a channel are certainly not for a user; none if nobody knows whether any are.
+/// Returns the seq above which the user must get every command of the command channel `commands`.
+///
+/// Returns `None` if it is uncertain whether the user gets any commands from this channel.
 fn start_seq(h: &History, outbox_lag: &OutboxLag, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
     let at = call.ended.unwrap_or(call.started);
     let since = outbox_lag.applied_up_to(h, call.started)?;
@@ -228,7 +238,7 @@ fn start_seq(h: &History, outbox_lag: &OutboxLag, commands: ChannelIx, user: Use
         t::PERSON | t::AGENT => c.users.contains(&user).then_some(0),
         t::LIVE => None,
         t::TEMP => {
-            // Their row follows the first command to them like that of any member.
+            // The first command to the user creates a membership row, with the same delay as for any new member.
             let is_for_user = |i: &Intent| i.channel == Some(commands) && i.audience.contains(&user);
             let was_sent =
                 |c: &Call| matches!(c.response, Some(ApiResponse::Sent(_))) && c.ended.is_some_and(|e| e <= since);
@@ -250,7 +260,10 @@ mod tests {
     use super::*;
     use wukong_api::store::Record;
 
-    /// Commands 1 and 2 are stored for `b`; each call takes a second.
+    /// Returns a history in which commands 1 and 2 are stored for `b`. Each call takes one second.
+    ///
+    /// `steps` holds the seqs that each sync returns. `acks` holds the indexes of the syncs that are followed by an
+    /// ack.
     fn history_with(steps: &[&[u64]], acks: &[usize]) -> History {
         let mut h = history(&[]);
         let commands = h.intern_command_channel(0);
@@ -280,7 +293,7 @@ mod tests {
         assert_violates(check, &history_with(&[&[2]], &[]), &[], "INV-37");
         assert_violates(check, &history_with(&[&[1]], &[]), &[], "INV-37");
         assert_violates(check, &history_with(&[&[1, 2], &[1, 2]], &[0]), &[], "INV-37");
-        // Nobody knows whether a call without an answer handed anything out.
+        // A sync without a response may have returned any command.
         let mut h = history_with(&[&[1, 2], &[]], &[]);
         h.calls[0].response = None;
         h.calls.insert(
@@ -293,7 +306,7 @@ mod tests {
             ),
         );
         assert_passes(check, &h, &[]);
-        // Of a channel that it did not begin with: only what was stored meanwhile.
+        // If the channel is not in the sync's bounds, the ack covers only commands stored during the sync.
         let (channel, ..) = h.calls[0].bounds.remove(0);
         assert_violates(check, &h, &[], "INV-37");
         h.events.push((10_500_000_000, Event::Stored { channel, seq: 1, intent: 0, id: 1, node: 0 }));

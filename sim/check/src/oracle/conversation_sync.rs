@@ -1,5 +1,7 @@
-//! INV-32, INV-36: a conversation sync lists every channel with messages, its newest ones, and the right unread count. When there are
-//! more than an answer may hold, it has those with the newest messages.
+//! Checks INV-32 and INV-36: a conversation sync lists every channel of the user that has messages, with its newest
+//! messages and the correct unread count.
+//!
+//! If the user has more conversations than fit in one response, the response holds those with the newest messages.
 
 use super::audience::is_visible_to;
 use super::membership_rows::{OutboxLag, has_rows};
@@ -31,7 +33,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             return violation(
                 "INV-32",
                 at,
-                format!("conversation sync of {}: not the newest first, or one twice", q.uid),
+                format!("conversation sync of {} is not sorted newest first, or has a duplicate", q.uid),
             );
         }
         let Some(since) = outbox_lag.applied_up_to(h, call.started) else { continue };
@@ -41,7 +43,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 && !list.iter().any(|c| c.stored_id == key.id)
                 && !may_exceed_limit(h, logs, call, list, *channel)
             {
-                let message = format!("conversation sync of {} omits {}, acknowledged up to {low}", q.uid, key.id);
+                let message =
+                    format!("conversation sync of {} omits {}, which is acked up to seq {low}", q.uid, key.id);
                 return violation("INV-36", at, message);
             }
         }
@@ -49,13 +52,15 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// The generation whose messages it shows.
+/// Returns the channel generation that the messages in `c` belong to, or `None` if the channel is unknown.
 fn generation_of(h: &History, c: &Conversation) -> Option<ChannelIx> {
     let channel = *h.channel_by_id.get(&c.stored_id)?;
     Some(c.recents.first().map_or(channel, |r| h.generation(channel, r.message_id)))
 }
 
-/// Whether an answer may leave this channel out because it holds as many as it may, and all of them may have newer messages.
+/// Returns whether the limit on conversations per response can explain why `list` omits `channel`.
+///
+/// This is the case if `list` is full and every listed conversation may have a newer message than `channel`.
 pub(super) fn may_exceed_limit(
     h: &History,
     logs: &Logs,
@@ -65,13 +70,15 @@ pub(super) fn may_exceed_limit(
 ) -> bool {
     let log = |c: ChannelIx| logs.get(c as usize).map(Vec::as_slice).unwrap_or_default();
     let ApiRequest::ConversationSync(q) = &call.request else { return false };
-    // One that had something to show when it was chosen may have none when it is read.
+    // A conversation can be selected and then dropped, because its messages expired or were deleted before they were
+    // read. A full response can therefore be shorter than the limit.
     let is_deleted = |c| h.generation_ends.get(&c).is_some_and(|end| call.ended >= Some(*end));
     let expiring = call.bounds.iter().filter(|(c, ..)| is_deleted(*c) || log(*c).iter().any(|r| r.expire > 0)).count();
     if h.conversations_max.is_none_or(|limit| list.len() + expiring < limit) {
         return false;
     }
-    // When what may have been its newest message came, from the one that is shown on if that is older.
+    // Order keys of the messages that may have been the newest in channel `c` during the call. The range starts at
+    // `shown_seq` if that is lower.
     let order_keys = |c: ChannelIx, shown_seq: u64| {
         let (_, low, high) = call.bounds.iter().find(|(b, ..)| *b == c).copied().unwrap_or((c, 0, u64::MAX));
         let visible = log(c).iter().filter(|r| is_visible_to(&q.uid, r));
@@ -89,7 +96,7 @@ pub(super) fn may_exceed_limit(
     !list.iter().any(is_older)
 }
 
-/// What a user's row of a channel may hold; none when nobody knows.
+/// Returns the possible states of the user's membership row for `channel`, or `None` if the model cannot predict them.
 fn row_state(
     h: &History,
     channel: ChannelIx,
@@ -100,18 +107,18 @@ fn row_state(
     let c = &h.channels[channel as usize];
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
     match c.key.kind {
-        // With allow lists a person's row comes with their list.
+        // If person channels use allow lists, the user's row depends on the allow list.
         t::PERSON if h.person_whitelist => None,
-        // A deny list may have ended the row of one of the two.
+        // A deny list may have ended the row of one of the two parties.
         t::AGENT if h.model().may_have_ended(&c.key, &q.uid, to) => None,
         t::PERSON | t::AGENT => is_party.then(|| h.model().pair_row(&c.key, &q.uid, completion, from, to)),
-        // The visitor may have been made a member besides.
+        // The visitor may also have been added as a member.
         t::CUSTOMER_SERVICE if is_party => None,
         _ => Some(h.model().row(&c.key, &q.uid, completion, from, to)),
     }
 }
 
-/// The first seq that may be shown: lowest and highest possibility.
+/// Returns the lower and upper bound on the first seq that the response may show for `channel`.
 fn first_shown_seq(h: &History, channel: ChannelIx, q: &ConversationSync, state: &RowState) -> (u64, u64) {
     let user = h.user_ix(&q.uid).unwrap_or_default();
     let (name, kind) = (h.client_channel_id(channel, user), h.channels[channel as usize].key.kind);
@@ -124,7 +131,9 @@ fn first_shown_seq(h: &History, channel: ChannelIx, q: &ConversationSync, state:
     (low.max(state.hidden_up_to.low + 1), high.max(state.hidden_up_to.high.saturating_add(1)))
 }
 
-/// Whether the answer must hold the channel.
+/// Returns whether the response must include `channel`, if the limit allows it.
+///
+/// Row changes up to the time `since` have been applied. `low` is the last seq that was acknowledged before the call.
 fn must_be_listed(
     h: &History,
     logs: &Logs,
@@ -150,13 +159,14 @@ fn must_be_listed(
     };
     let (_, from) = first_shown_seq(h, channel, q, &state);
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
-    // A page of which everything is hidden leaves the channel out.
+    // The server omits the channel if all messages of its newest page have expired.
     let log: Vec<&Record> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
     let older = log.partition_point(|r| r.seq <= low).saturating_sub(q.msg_count as usize);
     let hidden = log[older..].iter().any(|r| r.expire > 0);
     state.live.is_certain() && !hidden && log.iter().any(|r| r.seq <= low && r.seq >= from && r.expire == 0)
 }
 
+/// Checks the ids, recent messages and unread count of one conversation in a response.
 fn check_conversation(
     h: &History,
     logs: &Logs,
@@ -164,50 +174,50 @@ fn check_conversation(
     q: &ConversationSync,
     c: &Conversation,
 ) -> Result<(), String> {
-    let channel = generation_of(h, c).ok_or("no such channel")?;
-    let user = h.user_ix(&q.uid).ok_or("no such user")?;
+    let channel = generation_of(h, c).ok_or("unknown channel")?;
+    let user = h.user_ix(&q.uid).ok_or("unknown user")?;
     let ch = &h.channels[channel as usize];
     let is_pair = matches!(ch.key.kind, t::PERSON | t::AGENT);
     if ch.origin.is_some() || (is_pair && !ch.users.contains(&user)) {
-        return Err("the user takes no part in it".into());
+        return Err("not a conversation of this user".into());
     }
-    // An agent's conversation is listed by its stored id, as routes of the API take it.
+    // An agent conversation is listed under its stored id, because API routes expect that id.
     let expected_id = if ch.key.kind == t::AGENT { ch.key.id.clone() } else { h.client_channel_id(channel, user) };
     if c.channel_id != expected_id || c.channel_type != ch.key.kind {
-        return Err(format!("shown as {} of type {}", c.channel_id, c.channel_type));
+        return Err(format!("listed with the wrong id or type: {}, type {}", c.channel_id, c.channel_type));
     }
     let (_, low, high) = call.bounds.iter().find(|(b, _, _)| *b == channel).copied().unwrap_or((channel, 0, u64::MAX));
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
-    let last = c.recents.first().ok_or("no messages")?.seq;
-    // What has a lifetime may be hidden, whatever its seq.
+    let last = c.recents.first().ok_or("no recent messages")?.seq;
+    // A message with an expiry may have expired, regardless of its seq.
     let missed = log.iter().find(|r| r.seq > last && r.seq <= low && r.expire == 0 && is_visible_to(&q.uid, r));
     if last > high || missed.is_some() {
-        return Err(format!("newest is {last}, the log was between {low} and {high}"));
+        return Err(format!("newest message is seq {last}, but the log ended between {low} and {high}"));
     }
     check_recents(log, &c.recents, q)?;
     let span = (call.started, call.ended.unwrap_or(call.started));
     let Some(state) = row_state(h, channel, q, Completion::RowsUpdated, span) else { return Ok(()) };
     if state.live.is_impossible() {
-        return Err("the user's row has ended".into());
+        return Err("listed although the user's membership row has ended".into());
     }
     let (from, from_max) = first_shown_seq(h, channel, q, &state);
     let lowest = c.recents.last().map_or(0, |r| r.seq);
-    // Of a page with what is hidden nobody knows where it ends.
+    // If messages can expire, the length of the page is unpredictable.
     let short = (c.recents.len() as i64) < q.msg_count && log.iter().all(|r| r.expire == 0);
     if short && log.iter().any(|r| (from_max..lowest).contains(&r.seq) && is_visible_to(&q.uid, r)) {
-        return Err(format!("shows from {lowest} on, and has room for more above {from_max}"));
+        return Err(format!("recent messages start at seq {lowest}, but more from seq {from_max} on would fit"));
     }
     if lowest < from {
-        return Err(format!("shows {lowest}, which is below {from}"));
+        return Err(format!("shows seq {lowest}, but must show nothing below seq {from}"));
     }
     check_unread(log, q, c, &state, last, high)
 }
 
-/// The newest messages, none left out but what may have expired.
+/// Checks that `recents` are stored messages, newest first, and that they skip only hidden or expiring messages.
 fn check_recents(log: &[Record], recents: &[Record], q: &ConversationSync) -> Result<(), String> {
     let stored = |r: &Record| (r.seq as usize).checked_sub(1).and_then(|i| log.get(i)) == Some(r);
     if recents.len() as i64 > q.msg_count || !recents.iter().all(stored) {
-        return Err("recents are not what the log holds".into());
+        return Err("recent messages exceed msg_count or differ from the log".into());
     }
     for pair in recents.windows(2) {
         let between = pair[1].seq + 1..pair[0].seq;
@@ -215,12 +225,18 @@ fn check_recents(log: &[Record], recents: &[Record], q: &ConversationSync) -> Re
             .clone()
             .any(|seq| log.get(seq as usize - 1).is_some_and(|r| r.expire == 0 && is_visible_to(&q.uid, r)));
         if pair[1].seq >= pair[0].seq || lost {
-            return Err(format!("recents are {:?}", recents.iter().map(|r| r.seq).collect::<Vec<_>>()));
+            return Err(format!(
+                "recent messages have a gap or wrong order: {:?}",
+                recents.iter().map(|r| r.seq).collect::<Vec<_>>()
+            ));
         }
     }
     Ok(())
 }
 
+/// Checks the unread count and read position of `c`.
+///
+/// `last` is the seq of its newest message. `high` is the last seq that was written when the call ended.
 fn check_unread(
     log: &[Record],
     q: &ConversationSync,
@@ -229,24 +245,31 @@ fn check_unread(
     last: u64,
     high: u64,
 ) -> Result<(), String> {
-    // The count goes to the end of the log, which what is hidden may hide.
+    // The unread count runs to the end of the log. Expired messages can hide that end, so check only an upper bound.
     if log.iter().any(|r| r.seq > last && r.expire > 0) || log.get(last as usize - 1).is_some_and(|r| r.expire > 0) {
-        return if c.unread <= high { Ok(()) } else { Err(format!("unread {} of {high}", c.unread)) };
+        return if c.unread <= high {
+            Ok(())
+        } else {
+            Err(format!("unread count {} exceeds the last seq {high}", c.unread))
+        };
     }
-    let prefix = log.get(..last as usize).ok_or("more than the log holds")?;
+    let prefix = log.get(..last as usize).ok_or("newest message is beyond the end of the log")?;
     let own_last_seq = prefix.iter().rev().find(|r| r.from_uid == q.uid).map_or(0, |r| r.seq);
     let low = own_last_seq.max(state.read.low).max(state.hidden_up_to.low).min(last);
-    // The log may end with messages for others, and so may what was read.
+    // The log may end with messages that are hidden from this user, and the read position may include them.
     let end =
         last + log[prefix.len()..].iter().take_while(|r| r.seq <= high && !is_visible_to(&q.uid, r)).count() as u64;
     let read_max = own_last_seq.max(state.read.high).max(state.hidden_up_to.high).min(end);
     let unread = prefix.iter().filter(|r| r.seq > c.read_to && is_visible_to(&q.uid, r)).count() as u64;
-    // An own message that was on its way while the answer was made may count as written: then all is read.
+    // The user's own message may have been in flight during the call. If it counts as written, nothing is unread.
     let own_in_flight = high > end && c.unread == 0 && (last..=end).contains(&c.read_to);
     if own_in_flight || (c.unread == unread && (low..=read_max).contains(&c.read_to)) {
         return Ok(());
     }
-    Err(format!("unread {} read to {}, expected read to {low}..{read_max} of {last}", c.unread, c.read_to))
+    Err(format!(
+        "wrong unread count {} or read_to {}; expected read_to in {low}..={read_max}, last seq {last}",
+        c.unread, c.read_to
+    ))
 }
 
 #[cfg(test)]
@@ -291,7 +314,7 @@ mod tests {
         let older = log(3).remove(0);
         let later = |r: &Record| Record { message_id: r.message_id + 100, ..r.clone() };
         let newer: Vec<Record> = older.iter().map(later).collect();
-        // Of two channels with three messages each the answer has one.
+        // There are two channels with three messages each, and the response lists only one of them.
         let limited_history = |shown: &str, limit: Option<usize>| {
             let mut h = history_with(Vec::new());
             let (b, c) = (h.intern_user("b"), h.intern_user("c"));
@@ -353,7 +376,7 @@ mod tests {
         assert_passes(check, &synced_history(vec![row.clone()], None), &logs);
         assert_violates(check, &synced_history(vec![], None), &logs, "INV-36");
         assert_violates(check, &synced_history(vec![row.clone()], Some((17, 18))), &logs, "INV-32");
-        // A call does not wait for ever for their row to end.
+        // A slow removal may respond before the member's row has ended, because the call waits only a limited time.
         assert_passes(check, &synced_history(vec![row.clone()], Some((16, 18))), &logs);
         assert_violates(check, &synced_history(vec![row], Some((12, 14))), &logs, "INV-32");
     }

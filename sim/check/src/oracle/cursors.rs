@@ -1,12 +1,15 @@
-//! INV-33: the cursors of a row never go back while it lives, except that a back end may mark messages unread; nobody has read what is
-//! not there.
+//! Checks INV-33: the cursors of a live membership row never decrease, except when the backend marks messages as
+//! unread. A read position never points beyond the last message.
 
 use super::{Logs, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, CursorMove};
 
-/// Rows keep their numbers when their channel is deleted, and a call may have read the end before that.
+/// Returns the highest seq in any generation of `channel` that was deleted by `at`, or 0 if there is none.
+///
+/// A read position may be this high. Rows keep their cursors when the channel is deleted, and a call may have read the
+/// last seq before the deletion.
 fn deleted_last_seq(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
     let deleted = h
         .generation_ends
@@ -30,14 +33,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             Event::CursorsChanged { user, channel, old, new, last } => {
                 checked += 1;
                 let excused = marked_unread_at.get(&(user, channel)).is_some_and(|started| started <= at);
-                // It may have ended and begun again since it was written last.
+                // The row may have ended and been recreated since its previous write.
                 let ended = h.model().may_have_ended(&h.channels[channel as usize].key, &h.users[user as usize], *at);
                 let recreated = (new.live && !old.live) || ended;
                 let regressed = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
                 let message = if regressed && !recreated {
-                    format!("cursors went back: {old:?}, then {new:?}")
+                    format!("cursors decreased from {old:?} to {new:?}")
                 } else if new.read > last.max(deleted_last_seq(h, logs, channel, *at)) && new.read > old.read {
-                    format!("read up to {} of {last}", new.read)
+                    format!("read position {} is beyond the last seq {last}", new.read)
                 } else {
                     continue;
                 };
@@ -45,18 +48,18 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             }
             Event::CommandCursorChanged { user, channel, old, new } => {
                 checked += 1;
-                // Who joins again begins at the end of the commands that are there, never before.
+                // Rejoining is no exception here: it never moves the command cursor backward.
                 if new >= old {
                     continue;
                 }
-                (user, channel, format!("commands were taken up to {old}, then up to {new}"))
+                (user, channel, format!("command cursor decreased from {old} to {new}"))
             }
             _ => continue,
         };
         return violation(
             "INV-33",
             *at,
-            format!("{} of {}: {message}", h.users[user as usize], h.show_channel(channel)),
+            format!("user {} in {}: {message}", h.users[user as usize], h.show_channel(channel)),
         );
     }
     Ok(checked)

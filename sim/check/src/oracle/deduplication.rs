@@ -1,4 +1,4 @@
-//! INV-9: at most one stored message per channel, sender and client_msg_no.
+//! Checks INV-9: a channel stores at most one message for each pair of sender and `client_msg_no`.
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};
@@ -12,8 +12,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             checked += 1;
             if let Some(seq) = first.insert((&r.from_uid, &r.client_msg_no), r.seq) {
                 let name = h.show_channel(channel as u32);
-                let message =
-                    format!("{name}: {} of {} is stored as {seq} and as {}", r.client_msg_no, r.from_uid, r.seq);
+                let message = format!(
+                    "{name}: message {} from {} is stored twice, as seq {seq} and seq {}",
+                    r.client_msg_no, r.from_uid, r.seq
+                );
                 return violation("INV-9", u64::MAX, message);
             }
         }

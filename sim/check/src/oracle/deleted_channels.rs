@@ -1,4 +1,5 @@
-//! S80 of the replication transcripts: what was deleted with its channel is neither read any more, nor promised to a SEND made after that.
+//! Checks cluster-and-raft S80: after a channel is deleted, no read returns its old messages, and no later SEND is
+//! acknowledged with the id of an old message.
 
 use super::{Logs, ObservedSend, observed_sends, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
@@ -24,7 +25,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             stored.entry(*id).or_insert(*at);
         }
     }
-    // Whether a message was there before a deletion that was over by then.
+    // Whether the message was stored before a deletion that completed before `requested_at`.
     let was_deleted = |channel: ChannelIx, id: i64, requested_at: u64| {
         let at = stored.get(&id).copied().unwrap_or(u64::MAX);
         deletions.iter().any(|(deleted_channel, started, ended)| {
@@ -39,7 +40,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         checked += 1;
         if was_deleted(channel, id, from) {
             let message =
-                format!("{}: a SEND was answered with {id}, which was deleted before it", h.show_channel(channel));
+                format!("{}: SENDACK has id {id}, which was deleted before the SEND", h.show_channel(channel));
             return violation("S80", to, message);
         }
     }
@@ -52,7 +53,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             page.messages.iter().find(|m| was_deleted(h.channel_of_generation(*channel), m.message_id, call.started))
         {
             let message =
-                format!("{}: a read returned {}, deleted before it began", h.show_channel(*channel), m.message_id);
+                format!("{}: read returned id {}, which was deleted earlier", h.show_channel(*channel), m.message_id);
             return violation("S80", call.started, message);
         }
     }

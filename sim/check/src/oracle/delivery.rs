@@ -1,5 +1,8 @@
-//! INV-14: every stored message is written to every connection of its recipients that was open all the time; one that is not stored too,
-//! if nothing goes wrong meanwhile.
+//! Checks INV-14: every stored message is written to every connection of its recipients that stayed open from before
+//! the message was stored to the end of the run.
+//!
+//! A `no_persist` message must be delivered too, but only in a run without faults. The `delivery_latency` oracle checks
+//! the timing.
 
 use super::{ConnLifetimes, ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
 use crate::clock::SEC;
@@ -7,15 +10,16 @@ use crate::history::fault_windows::FaultWindows;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// After faults stop, a message is delivered within this.
+/// Maximum time to deliver a message after faults have stopped.
 const DELIVERY_TIMEOUT: u64 = 5 * SEC;
 
-/// A message that somebody must have been given.
+/// A message that must have been delivered to its recipients.
 struct ExpectedDelivery {
+    /// Time at which the message was stored, or acknowledged if it is a `no_persist` message.
     at: u64,
     intent: u32,
     channel: u32,
-    /// 0: not stored.
+    /// Seq in the channel's log, or 0 for a `no_persist` message.
     seq: u64,
 }
 
@@ -35,7 +39,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     };
     for (at, event) in &h.events {
         match *event {
-            // A leader that is cut off writes rows, too, which it will cut.
+            // A partitioned leader also writes rows, which are truncated later. Count only rows in the final log.
             Event::Stored { channel, seq, intent, id, .. } if is_in_log(channel, seq, id) => {
                 stored.entry((channel, seq)).or_insert((*at, intent));
             }
@@ -52,7 +56,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    // A run that was stopped before its quiet phase says nothing.
+    // Delivery is not guaranteed if the run stopped before its recovery phase.
     let Some(recovery_start) = recovery_start else { return Ok(0) };
     let persistent =
         stored.into_iter().map(|((channel, seq), (at, intent))| ExpectedDelivery { at, intent, channel, seq });
@@ -65,7 +69,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let conns = ConnsByUser::new(h);
     let mut checked = 0;
     for expected in persistent.chain(transient) {
-        // What has a lifetime may be over before it is written.
+        // Skip messages that had too little time to be delivered, and messages that may have expired first.
         if expected.at.max(recovery_start) + DELIVERY_TIMEOUT > end || h.intents[expected.intent as usize].expire > 0 {
             continue;
         }
@@ -80,7 +84,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             if !received.contains(&(conn, expected.intent)) {
                 let name = h.show_channel(expected.channel);
                 let message = format!(
-                    "{name} seq {} (message {}), stored at {}, was never written to {}",
+                    "{name} seq {} (message {}), stored at {} ns, was never written to {}",
                     expected.seq,
                     expected.intent,
                     expected.at,
@@ -93,8 +97,11 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// The connection was there before the message was, and its user is among the recipients all the time. What is not stored is for
-/// those who are there before it is sent, and do not lag. A lagging one gets everything else: late, or it is closed.
+/// Returns whether `conn` must receive the message.
+///
+/// The connection must have logged in before the message was stored, and its user must be a recipient during all of
+/// `from..=end`. For a `no_persist` message, the connection must have logged in before the message was sent and must
+/// not have lagged. A lagging connection still gets all stored messages later, unless it is closed.
 fn must_receive(
     h: &History,
     lifetimes: &ConnLifetimes,

@@ -1,6 +1,9 @@
-//! INV-14 in time: what is stored is written to whoever is there within five seconds, or within five seconds after what kept it from that.
-//! In the end the next message may have taken along what was forgotten. A queue that moves keeps it from that, too: it may be
-//! later for as long as what was said before it is still being written.
+//! Checks the timing of INV-14: a stored message is written to each connected recipient within five seconds, counted
+//! from the end of any fault that delayed it.
+//!
+//! The `delivery` oracle is not enough, because a later message can trigger the delivery of one that the server had
+//! missed. The deadline is extended while older messages are still being written, because the message may be queued
+//! behind them.
 
 use super::{ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
 use crate::clock::SEC;
@@ -10,11 +13,12 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 const DELIVERY_TIMEOUT: u64 = 5 * SEC;
-/// A queue from which nothing comes for so long does not move.
+/// A queue that writes nothing for this long counts as stalled, and no longer extends a deadline.
 const QUEUE_STALL_TIMEOUT: u64 = 2 * SEC;
 
-/// When a message that was stored `at` is due, behind what was said before. `writes`: when something was first written to somebody, and
-/// when it had been said.
+/// Returns the delivery deadline of a message stored at `at`, extended while older messages are still being written.
+///
+/// `writes` has one sorted entry per message and connection: `(time of the first write, time the message was sent)`.
 fn queued_deadline(fault_windows: &FaultWindows, writes: &[(u64, u64)], at: u64) -> u64 {
     let mut deadline = fault_windows.deadline(at, DELIVERY_TIMEOUT);
     for (written, sent_at) in &writes[writes.partition_point(|(written, _)| *written < at)..] {
@@ -35,7 +39,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let mut written: BTreeMap<(ConnIx, u32), u64> = BTreeMap::new();
     let mut origins: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
-    // Whoever has to go is pushed nothing more.
+    // The server pushes nothing to a connection after its DISCONNECT.
     let mut disconnects: BTreeMap<ConnIx, u64> = BTreeMap::new();
     for (at, event) in &h.events {
         match *event {
@@ -63,18 +67,18 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let is_in_log =
             logs.get(generation as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
         let deadline = fault_windows.deadline(*at, DELIVERY_TIMEOUT);
-        // What has a lifetime may be over before it is written.
+        // Skip truncated rows, deadlines after the end of the run, and messages that may have expired first.
         if !is_in_log || deadline > end || h.intents[intent as usize].expire > 0 {
             continue;
         }
         let from = first_read_at[intent as usize].min(*at);
         let extended_deadline = LazyCell::new(|| queued_deadline(&fault_windows, &writes, *at));
-        // Whoever came later than a message reads it.
+        // A client that logs in after the message was stored gets it by sync, not by push.
         let was_connected = |conn: &&ConnIx| lifetimes.connected[**conn as usize].is_some_and(|since| since < *at);
         for conn in conns.candidates(h, intent).iter().filter(was_connected) {
             let ended_at =
                 lifetimes.ended[*conn as usize].into_iter().chain(disconnects.get(conn).copied()).min().unwrap_or(end);
-            // A client that reads nothing, or too slowly, gets it later.
+            // A client that stops reading, or reads too slowly, may get the message later.
             let is_reading = !lifetimes.frozen[*conn as usize] && !h.may_have_lagged(*conn);
             if ended_at <= deadline || !is_reading || origins.contains(&(*conn, intent)) {
                 continue;
@@ -89,7 +93,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             if misses(deadline) && misses(*extended_deadline) {
                 let (name, to) = (h.show_channel(channel), h.show_conn(*conn));
                 let message =
-                    format!("{name} seq {seq} (message {intent}), stored at {at}, was not written to {to} in time");
+                    format!("{name} seq {seq} (message {intent}), stored at {at} ns, was not written to {to} in time");
                 return violation("INV-14", *extended_deadline, message);
             }
         }

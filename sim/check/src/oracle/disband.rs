@@ -1,4 +1,5 @@
-//! INV-45: nothing is added to a disbanded channel, nor to its commands, by what was sent after the disband was answered.
+//! Checks INV-45: a message that is sent after the disband call has returned is accepted neither by the disbanded
+//! channel nor by its command channel.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::{History, Violation};

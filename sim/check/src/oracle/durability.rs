@@ -1,16 +1,21 @@
-//! INV-3, INV-4, INV-5, INV-34, INV-49: what was promised is durable when it is promised, and for ever.
+//! Checks INV-3, INV-4, INV-5 and INV-49: a message is durable when the server acknowledges or delivers it, and it
+//! stays in the log with the same seq and id.
+//!
+//! Also checks the part of INV-34 that requires the participants' membership rows to exist at that time.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation, ViolationFlags};
 use wukong_api::api::ApiResponse;
 use wukong_proto::ReasonCode;
 
-/// What was promised where, and what was wrong with it at that instant.
+/// Returns every SENDACK, RECV and API response that implies that a message is committed.
+///
+/// Each item is `(time, channel, seq, message id, violations found at that time, kind of output)`.
 fn commit_claims(h: &History) -> impl Iterator<Item = (u64, u32, u64, i64, ViolationFlags, &'static str)> {
     let calls = h.calls.iter().filter_map(|c| match (&c.response, c.intent) {
         (Some(ApiResponse::Sent(s)), Some(intent)) if s.seq > 0 && s.reason == ReasonCode::SUCCESS => {
             let channel = h.intents[intent as usize].channel?;
-            Some((c.ended.unwrap_or_default(), channel, s.seq, s.message_id, c.violations, "answer for a message"))
+            Some((c.ended.unwrap_or_default(), channel, s.seq, s.message_id, c.violations, "API response"))
         }
         _ => None,
     });
@@ -37,7 +42,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for (at, channel, seq, id, violations, kind) in commit_claims(h) {
         checked += 1;
         let channel = h.generation(channel, id);
-        let name = || format!("{kind} of {} seq {seq} id {id}", h.show_channel(channel));
+        let name = || format!("{kind} for {} seq {seq} id {id}", h.show_channel(channel));
         if violations.has(ViolationFlags::ABSENT | ViolationFlags::NOT_DURABLE | ViolationFlags::ROW_MISMATCH) {
             let invariant = if kind == "RECV" { "INV-49" } else { "INV-5" };
             return violation(invariant, at, format!("{}: {}", name(), violations.names()));
@@ -47,8 +52,11 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
         let row = (seq as usize).checked_sub(1).and_then(|i| logs.get(channel as usize)?.get(i));
         if row.is_none_or(|r| r.message_id != id) {
-            let found = row.map_or_else(|| "nothing".into(), |r| format!("id {} of {}", r.message_id, r.client_msg_no));
-            return violation("INV-4", at, format!("{}: in the end the log holds {found} there", name()));
+            let found = row.map_or_else(
+                || "nothing".into(),
+                |r| format!("id {} (client_msg_no {})", r.message_id, r.client_msg_no),
+            );
+            return violation("INV-4", at, format!("{}: the final log holds {found} at this seq", name()));
         }
     }
     Ok(checked)

@@ -1,4 +1,5 @@
-//! FAULT-ISOLATION: while one node stands still or is isolated, and nothing else is wrong, whoever does not need it is served within a second.
+//! Checks FAULT-ISOLATION: while one node is stalled or isolated and there is no other fault, a SEND that does not
+//! depend on that node is acknowledged within one second and delivered promptly.
 
 use super::{Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
@@ -11,10 +12,11 @@ use wukong_proto::ReasonCode;
 
 const INVARIANT: &str = "FAULT-ISOLATION";
 const ACK_TIMEOUT: u64 = SEC;
-/// A push to a group may wait besides for the roll call of a slot that the node has lost.
+/// Delivery timeout for groups. The push may also wait for the presence resync of a slot that the stalled node has
+/// lost.
 const DELIVERY_TIMEOUT: u64 = ACK_TIMEOUT + RECOVERY_MARGIN;
 
-/// A span in which this node is the only thing that is wrong.
+/// A period in which one stalled or isolated node is the only fault.
 struct NodeStall {
     node: u8,
     from: u64,
@@ -22,27 +24,32 @@ struct NodeStall {
 }
 
 impl NodeStall {
+    /// Returns the part of `h.faults[fault]` that precedes any other fault, crash or shutdown.
+    ///
+    /// Returns `None` if that part is empty, or if the cluster was already disrupted when the stall started.
     fn new(h: &History, fault_windows: &FaultWindows, (fault, node): (usize, u8)) -> Option<Self> {
         let (_, from, to) = h.faults[fault];
         let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
         let faults = h.faults.iter().enumerate().filter(|(i, f)| *i != fault && f.0 != FaultKind::Hang && f.2 >= from);
         let to = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at)).fold(to, u64::min);
-        // Inputs that arrived just before count as having waited from then on.
+        // Look slightly before the stall, because the delay of an input is recorded from its arrival.
         let before = from.saturating_sub(SEC / 100);
         (from < to && !fault_windows.is_disrupted(before, before)).then_some(Self { node, from, to })
     }
 
-    /// The node never led the slot, so that it leads none of its channels either, and the slot stays where it is.
+    /// Returns whether the stalled node never led `slot` or its channels, and the slot's leader did not change during
+    /// the stall.
     fn is_slot_unaffected(&self, h: &History, slot: u16) -> bool {
         h.leader_changes_of(slot).all(|(at, node, _)| at >= self.to || (node != self.node && at < self.from))
     }
 
-    /// Nothing that decides about a SEND lies at the node.
+    /// Returns whether the SEND can be processed without any slot that the stalled node affects.
     fn is_send_unaffected(&self, h: &History, send: &ObservedSend) -> bool {
         let i = &h.intents[send.intent as usize];
         let Some(c) = i.channel.map(|c| &h.channels[c as usize]) else { return false };
         let uids = || c.users.iter().chain([&i.from]).map(|user| &h.users[*user as usize]);
-        // Slot 0 has the system accounts. They matter to whoever is one, or is refused for not being one.
+        // Slot 0 stores the system accounts. A SEND needs it only if it involves a system account, or may be rejected
+        // because the sender is not one.
         let is_ordinary_send = || {
             h.model().possible_reasons(h, send.intent, self.from, self.to).reasons.iter().eq([&ReasonCode::SUCCESS])
                 && uids().all(|uid| h.model().is_system(uid, self.from, self.to).is_impossible())
@@ -75,7 +82,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
             written.entry((conn, intent)).or_insert(*at);
         }
     }
-    // Whoever has to go is served no more for some time before the connection ends.
+    // A kicked connection is no longer served for some time before it closes, so require it to stay open longer.
     let is_listening = |conn: ConnIx, from: u64| {
         let (ix, open_until) =
             (conn as usize, from + DELIVERY_TIMEOUT + wukong_api::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);
@@ -96,7 +103,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
                 INVARIANT,
                 send.from,
                 format!(
-                    "message {} needs nothing of n{}, and {} {message}",
+                    "message {} does not depend on stalled node n{}, but {} {message}",
                     send.intent,
                     stall.node,
                     h.show_conn(conn)
@@ -107,7 +114,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
         if send.to > send.from + ACK_TIMEOUT
             || matches!(send.reason.map(ReasonCode), Some(ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT))
         {
-            return fail(origin, &format!("is answered {:?} at {}", send.reason, send.to));
+            return fail(origin, &format!("got a late or failed SENDACK: {:?} at {} ns", send.reason, send.to));
         }
         let is_pair = h.intents[send.intent as usize].channel.is_some_and(|c| h.channels[c as usize].key.kind == 1);
         let deadline = send.to + if is_pair { ACK_TIMEOUT } else { DELIVERY_TIMEOUT };
@@ -120,7 +127,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
                 && is_recipient(h, send.intent, info.user, send.from, deadline).is_certain()
                 && stall.is_slot_unaffected(h, h.slot(&h.users[info.user as usize]))
             {
-                return fail(conn, "does not get it in time");
+                return fail(conn, "did not receive it in time");
             }
         }
     }

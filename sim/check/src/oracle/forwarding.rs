@@ -1,5 +1,8 @@
-//! FORWARD: a SEND goes from the node that read it to its authority in one forward, and once in a round. It is in another round only
-//! after a trouble, or if the authority gave it back because it had not taken an earlier SEND of the same round (semantics 4.4.7).
+//! Checks FORWARD: only the node that received a SEND forwards it to the channel's authority, and at most once per
+//! attempt.
+//!
+//! The node forwards the SEND again, in a new attempt, only after a fault or if the authority returned it as out of
+//! order. The authority does that when it did not accept an earlier SEND of the same attempt (semantics 4.4.7).
 
 use super::{Logs, violation};
 use crate::history::cluster::ForwardedSend;
@@ -16,25 +19,38 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut last = BTreeMap::new();
     for forward in &h.cluster.forwards {
         if forward.from != forward.owner {
-            return violation(INVARIANT, forward.at, format!("a node passes on what it has not read: {forward:?}"));
+            return violation(
+                INVARIANT,
+                forward.at,
+                format!("SEND was forwarded by a node other than its owner: {forward:?}"),
+            );
         }
         let Some(previous) = last.insert(forward.id, forward) else { continue };
         let after_gap = previous.to == forward.to && was_after_gap(h, previous, forward.at);
-        // A leader that hands its slot over gives SENDs back during the last two steps of its drain.
+        // A leader that transfers its slot returns SENDs during the last two steps of the drain, before the fault
+        // window starts.
         let moved = h.cluster.not_accepted.get(&(previous.attempt, previous.position)) == Some(&SendOutcome::Moved);
         let until = forward.at
             + if moved { (2 * TRANSFER_DRAIN_TIMEOUT + TRANSFER_ELECTION_TIMEOUT).as_nanos() as u64 } else { 0 };
         if previous.attempt == forward.attempt || !(after_gap || fault_windows.is_disrupted(previous.at, until)) {
-            return violation(INVARIANT, forward.at, format!("for no reason {previous:?} is followed by {forward:?}"));
+            return violation(
+                INVARIANT,
+                forward.at,
+                format!("SEND was forwarded again without cause: {previous:?}, {forward:?}"),
+            );
         }
     }
     Ok(h.cluster.forwards.len() as u64)
 }
 
-/// `by`: when it had been given back.
+/// Returns whether the authority returned `forward` as out of order, and a gap in its attempt justifies that.
+///
+/// A gap is an earlier SEND that the authority did not accept. `returned_at` is a time by which `forward` had been
+/// returned.
 fn was_after_gap(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool {
     let (outcomes, own) = (&h.cluster.not_accepted, (forward.attempt, forward.position));
-    // A client's resend that meets its original at the authority shares its outcome, also if that is behind a gap of another round.
+    // A client's resend shares the outcome of its original if both are at the authority at the same time. This also
+    // holds if the original is behind a gap in another attempt.
     let starts_gap = |f: &ForwardedSend| {
         f.attempt == forward.attempt
             && f.position <= forward.position
@@ -46,6 +62,7 @@ fn was_after_gap(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool
             || h.cluster.forwards.iter().any(starts_gap))
 }
 
+/// Returns whether the client had sent the message of `forward` more than once by `returned_at`.
 fn is_resend(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool {
     let is_read = |event: &Event| matches!(*event, Event::SendIn { intent, .. } if Some(intent) == forward.intent);
     h.events.iter().filter(|(at, event)| *at <= returned_at && is_read(event)).count() > 1

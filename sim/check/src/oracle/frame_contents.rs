@@ -1,4 +1,7 @@
-//! INV-20 and INV-21: every RECV is what its recipient must see, under its own connection's keys.
+//! Checks INV-20 and INV-21: every RECV and SENDACK has the correct fields for its recipient, and every RECV is
+//! encrypted and signed with the keys of its connection.
+//!
+//! The simulator inspects each frame when it is written and sets `ViolationFlags`. This oracle reports those flags.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation, ViolationFlags};

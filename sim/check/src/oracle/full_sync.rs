@@ -1,4 +1,5 @@
-//! INV-36: who comes back with nothing, lists their conversations and pages their channels, holds everything that is stored for them.
+//! Checks INV-36: a client that reconnects without local data, lists its conversations and pages through their channels
+//! gets every message that is stored for its user.
 
 use super::audience::is_visible_to;
 use super::membership_rows::has_rows;
@@ -15,7 +16,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
         return Ok(0);
     };
-    // Reads that began when everything had been said.
+    // Consider only the final reads, which started after the last message was stored.
     let last_stored_at =
         h.events.iter().filter(|(_, e)| matches!(e, Event::Stored { .. })).map(|(at, _)| *at).max().unwrap_or(0);
     let calls = || h.calls.iter().filter(|c| c.started > recovery_start.max(last_stored_at) && c.ended.is_some());
@@ -35,7 +36,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|uid| is_visible_to(uid, r))) {
             checked += 1;
             if !seqs.contains(&r.seq) {
-                let message = format!("no page of {} holds seq {}", h.show_channel(*channel), r.seq);
+                let message = format!("no final message sync of {} returned seq {}", h.show_channel(*channel), r.seq);
                 return violation("INV-36", u64::MAX, message);
             }
         }
@@ -58,28 +59,30 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// A log without what only a minority had: one of the final reads may cause the election that commits it, after others were answered.
+/// Returns the log of `channel` without the entries that only a minority of the replicas had.
+///
+/// A final read may trigger the election that commits these entries, after other reads have already returned.
 fn majority_log<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     h.cluster.majority_log_len.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)
 }
 
-/// All pages of a user's conversations have each once.
+/// Checks that the concatenated pages of a conversation sync list each of the user's conversations exactly once.
 fn check_paged_sync(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Result<u64, Violation> {
-    // What expires between two pages moves conversations from one to the other.
+    // A message that expires between two requests can move conversations to another page.
     let expires = |c: u32| logs.get(c as usize).is_some_and(|log| log.iter().any(|r| r.expire > 0));
     if call.bounds.iter().any(|(c, ..)| expires(*c)) {
         return Ok(0);
     }
     let ids: BTreeSet<&str> = rows.iter().map(|r| r.stored_id.as_str()).collect();
     if ids.len() < rows.len() {
-        let message = format!("pages of conversations have one twice: {:?}", call.request);
+        let message = format!("paged conversation sync returned a duplicate: {:?}", call.request);
         return violation("INV-36", call.ended.unwrap_or(call.started), message);
     }
     check_conversations_listed(h, logs, call, rows)
 }
 
-/// A conversation sync from nothing leads to every channel that holds something for its user.
+/// Checks that an unfiltered conversation sync lists every channel that has messages for its user.
 fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Result<u64, Violation> {
     let ApiRequest::ConversationSync(q) = &call.request else { return Ok(0) };
     let at = call.ended.unwrap_or(call.started);
@@ -91,7 +94,7 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
         let c = &h.channels[*channel as usize];
         let log = majority_log(h, logs, h.channel_of_generation(*channel));
         let log: Vec<_> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
-        // A page of which everything is hidden leaves the channel out.
+        // The server omits the channel if all messages of its newest page have expired.
         let shown = log.last().filter(|_| log.iter().rev().take(q.msg_count.max(1) as usize).all(|r| r.expire == 0));
         let last = shown.map_or(0, |r| r.seq);
         let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
@@ -126,8 +129,7 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
         let may_exceed_limit =
             || q.page <= 0 && super::conversation_sync::may_exceed_limit(h, logs, call, rows, *channel);
         if !rows.iter().any(|r| r.stored_id == c.key.id) && !may_exceed_limit() {
-            let message =
-                format!("conversation sync of {} leads nowhere near {}, which goes to {last}", q.uid, c.key.id);
+            let message = format!("conversation sync of {} omits {}, whose last seq is {last}", q.uid, c.key.id);
             return violation("INV-36", at, message);
         }
     }

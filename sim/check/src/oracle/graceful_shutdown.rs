@@ -1,4 +1,5 @@
-//! SHUTDOWN: a process that is told to stop answers what it owes, as far as its grace allows, and ends.
+//! Checks SHUTDOWN: after a shutdown request, a process sends its pending SENDACKs and API responses, unless the grace
+//! period ends first, and then exits in time.
 
 use super::{Logs, violation};
 use crate::clock::{MS, SEC};
@@ -9,19 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::error::CloseReason;
 use wukong_api::limits::SHUTDOWN_GRACE;
 
-/// Less what a clock may run fast by.
+/// The shutdown grace period minus a margin for fast clocks.
 const GRACE: u64 = SHUTDOWN_GRACE.as_nanos() as u64 - 10 * MS;
-/// What is left to do then: connections close, and the process ends.
+/// The shutdown grace period plus the time to close connections and exit.
 const EXIT_TIMEOUT: u64 = SHUTDOWN_GRACE.as_nanos() as u64 + SEC;
-/// A disk that does not answer is given up by the process itself.
+/// Exit timeout if the disk is slow or stalled. The process must stop waiting for the disk on its own.
 const STALLED_DISK_EXIT_TIMEOUT: u64 = 9 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    // When each node was told, and when its process before ended.
+    // By node: the time of the shutdown request, and the time at which the previous process ended.
     let mut stopping_since: BTreeMap<u8, u64> = BTreeMap::new();
     let mut crashed_at: BTreeMap<u8, u64> = BTreeMap::new();
-    // SENDs that were read and are not stored; messages that are, and whose SENDs are not answered.
+    // `unstored` holds SENDs that were received but not stored. `unacked` holds stored messages without a SENDACK.
     let mut unstored: BTreeMap<u32, BTreeSet<ConnIx>> = BTreeMap::new();
     let mut unacked: BTreeMap<ConnIx, BTreeMap<u32, u64>> = BTreeMap::new();
     let mut checked = 0;
@@ -31,7 +32,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 unstored.entry(intent).or_default().insert(conn);
             }
             Event::Stored { intent, .. } => {
-                // Asked on several connections it may have come from any, and the others were perhaps not read.
+                // If several connections sent the message, it is unknown which SEND was stored. The server may not have
+                // decoded the others.
                 if let Some(conn) = unstored
                     .remove(&intent)
                     .filter(|conns| conns.len() == 1)
@@ -41,7 +43,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
             }
             Event::AckOut { conn, intent, .. } => {
-                // Where a disk stands still the answer is that nobody knows, and the message may be stored later.
+                // With a stalled disk, the SENDACK reports an unknown outcome and the message may be stored later.
                 unstored.entry(intent).or_default().remove(&conn);
                 unacked.entry(conn).or_default().remove(&intent);
             }
@@ -53,14 +55,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 checked += 1;
                 let pending = unacked.get(&conn).and_then(|o| o.iter().find(|(_, stored)| **stored < since));
                 if let Some((intent, _)) = pending.filter(|_| *at < since + GRACE) {
-                    let message = format!("{} was closed without the answer to message {intent}", h.show_conn(conn));
+                    let message = format!("{} was closed without the SENDACK for message {intent}", h.show_conn(conn));
                     return violation("SHUTDOWN", *at, message);
                 }
             }
             Event::Stopped { node } => {
                 let since = stopping_since.get(&node).copied().unwrap_or(*at);
                 check_exit_time(h, since, *at)?;
-                // What was taken in the moment of a crash went with the process before.
+                // A call that was accepted up to the instant of a crash was lost with the previous process.
                 let is_before_crash = |accepted_at| crashed_at.get(&node).is_some_and(|crash| accepted_at <= *crash);
                 let was_accepted = |c: &crate::history::Call| {
                     c.accepted.is_some_and(|was_accepted| !is_before_crash(was_accepted) && was_accepted < since)
@@ -72,7 +74,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return violation(
                         "SHUTDOWN",
                         *at,
-                        format!("the process ended and had not answered {:?}", call.request),
+                        format!("process exited without responding to {:?}", call.request),
                     );
                 }
             }
@@ -89,9 +91,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// It does not go on for ever.
+/// Checks that a process that started to shut down at `since` was still allowed to run at `at`.
 fn check_exit_time(h: &History, since: u64, at: u64) -> Result<(), Violation> {
-    // What was written within the grace is waited for, which on a slow disk may be a queue of writes.
+    // The process waits for the writes that it issued in the grace period, and a slow disk may have queued many.
     let disk_stalled = h.faults.iter().any(|(kind, from, to)| {
         matches!(kind, FaultKind::DiskStall | FaultKind::SlowDisk) && *from <= since + EXIT_TIMEOUT && *to > since
     });
@@ -99,7 +101,7 @@ fn check_exit_time(h: &History, since: u64, at: u64) -> Result<(), Violation> {
         return violation(
             "SHUTDOWN",
             at,
-            format!("the process still ran {} ms after it was told to stop", (at - since) / MS),
+            format!("process was still running {} ms after the shutdown request", (at - since) / MS),
         );
     }
     Ok(())
@@ -155,7 +157,8 @@ mod tests {
             h
         };
         assert_violates(check, &history_with(2, 4), &[], "SHUTDOWN");
-        // The grace was over; it was asked of the process before; it was refused.
+        // No response is required if the grace period ended, if the previous process accepted the call, or if the call
+        // arrived after the shutdown request.
         assert_passes(check, &history_with(2, 8), &[]);
         assert_passes(check, &history_with(0, 4), &[]);
         assert_passes(check, &history_with(3, 4), &[]);

@@ -1,4 +1,5 @@
-//! INV-10: successful answers to the same key name the same message.
+//! Checks INV-10: all successful responses for the same deduplication key (channel, sender and `client_msg_no`) have
+//! the same message id and seq.
 
 use super::{Logs, ObservedSend, observed_sends, violation};
 use crate::history::{History, Violation};
@@ -19,7 +20,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             *first_acks.entry((i.channel.map(|c| h.generation(c, id)), i.from, &i.msg_no)).or_insert((intent, id, seq));
         if first != (intent, id, seq) {
             let message =
-                format!("{}: answered as (intent, id, seq) {first:?}, then as {:?}", i.msg_no, (intent, id, seq));
+                format!("{}: acked as (intent, id, seq) {first:?}, then as {:?}", i.msg_no, (intent, id, seq));
             return violation("INV-10", at, message);
         }
     }

@@ -1,14 +1,14 @@
-//! INV-30: a connection is closed as idle when nothing was heard of it for three minutes, and not before.
+//! Checks INV-30: a connection is closed as idle after three minutes without input, and not earlier.
 
 use super::{IDLE_TIMEOUT_NS, Logs, violation};
 use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // Clocks drift by less than a second in three minutes; a shard that stands still notices late.
+    // Clocks drift by less than a second in three minutes, and a stalled shard notices the timeout late.
     let slack = 3 * SEC + h.pause_max;
     let frozen = super::conn_lifetimes(h).frozen;
-    // Where users may send little, what was read long ago is still being decoded.
+    // With reduced rate limits, the server may still be decoding input that it read long ago.
     let rate_limited = h.rate_limits != wukong_api::config::UserLimits::default();
     let mut checked = 0;
     for (at, event) in &h.events {
@@ -19,7 +19,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation("INV-30", *at, message);
         }
         if duration > IDLE_TIMEOUT_NS + slack && !frozen[conn as usize] && !rate_limited {
-            let message = format!("{} was silent for {} s and still open", h.show_conn(conn), duration / SEC);
+            let message = format!("{} was still open after {} s without input", h.show_conn(conn), duration / SEC);
             return violation("INV-30", *at, message);
         }
     }

@@ -1,4 +1,7 @@
-//! INV-28: a login ends the earlier connections of its uid and device flag that it must, within five seconds, and no others.
+//! Checks INV-28: within five seconds, a login closes the earlier connections of the same uid and device flag that
+//! conflict with it. It closes no other connection.
+//!
+//! Also checks that a device quit, a new master token or a ban closes the affected connections.
 
 use super::presence::presences;
 use super::{ConnLifetimes, Logs, conn_lifetimes, violation};
@@ -15,7 +18,7 @@ use wukong_api::ids::channel::person_key;
 use wukong_proto::Text;
 
 const KICK_TIMEOUT: u64 = 5 * SEC;
-/// After its token was replaced a connection has longer (semantics 3.3.1).
+/// Longer timeout for a connection whose token was replaced (semantics 3.3.1).
 const TOKEN_KICK_TIMEOUT: u64 = 10 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -35,13 +38,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         for (index, new) in conns.iter().enumerate() {
             for old in &conns[..index] {
                 let Some(at) = displaced_at(h, &lifetimes, *new, *old) else { continue };
-                // What is on its way out already keeps its own moment.
+                // A connection that is already closing after a token change keeps its later deadline.
                 let uid = &h.users[h.conns[*old as usize].user as usize];
                 let leaving =
                     h.model().may_quit(uid, h.conns[*old as usize].flag, at.saturating_sub(TOKEN_KICK_TIMEOUT), at);
                 let deadline = fault_windows
                     .cluster_deadline(at, if leaving { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + slack);
-                // A registry that is rebuilt knows nothing of a login that has ended since.
+                // A registry that is rebuilt after a fault does not know about a login that has already ended.
                 if fault_windows.is_disrupted(at, at + SEC)
                     && lifetimes.ended[*new as usize]
                         .is_some_and(|ended_at| ended_at < deadline.saturating_add(TOKEN_KICK_TIMEOUT))
@@ -54,7 +57,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     && !lifetimes.frozen[*old as usize]
                 {
                     let message =
-                        format!("{} still serves after the login of {}", h.show_conn(*old), h.show_conn(*new));
+                        format!("{} is still open after the login of {}", h.show_conn(*old), h.show_conn(*new));
                     return violation("INV-28", deadline, message);
                 }
             }
@@ -78,7 +81,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             let (uid, since) = (&h.users[info.user as usize], connected.saturating_sub(TOKEN_KICK_TIMEOUT));
             let quit = h.model().may_quit(uid, info.flag, since, *at) || is_banned(h, uid, since, *at).yes;
             if !displaced_by_login && !quit && !over_conn_limit {
-                let message = format!("{} was kicked, and no login, token or ban did it", h.show_conn(conn));
+                let message = format!("{} was kicked without a login, token change or ban", h.show_conn(conn));
                 return violation("INV-28", *at, message);
             }
         }
@@ -87,7 +90,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Level of a connection, as far as it is known; 1 is a master.
+/// Returns whether the connection has the master device level (1), according to the tokens or token checks up to `at`.
 pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
     let info = &h.conns[conn as usize];
     let uid = &h.users[info.user as usize];
@@ -103,7 +106,9 @@ pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
     Maybe { yes: tokens.iter().any(|(_, level)| *level == 1), no: tokens.iter().any(|(_, level)| *level != 1) }
 }
 
-/// When `new` certainly displaced `old`: it came after it, and is a master or the same device.
+/// Returns the time at which `new` certainly displaced `old`, or `None` if that is not certain.
+///
+/// `new` displaces `old` if it was opened after `old` logged in, and is a master or the same device.
 fn displaced_at(h: &History, lifetimes: &ConnLifetimes, new: ConnIx, old: ConnIx) -> Option<u64> {
     let (new_info, old_info) = (&h.conns[new as usize], &h.conns[old as usize]);
     let (at, old_connected_at) = (lifetimes.connected[new as usize]?, lifetimes.connected[old as usize]?);
@@ -112,13 +117,18 @@ fn displaced_at(h: &History, lifetimes: &ConnLifetimes, new: ConnIx, old: ConnIx
     (after && (same_device || is_master(h, new, at).is_certain())).then_some(at)
 }
 
-/// Whether `new` may have displaced `old`.
+/// Returns whether `new` may have displaced `old`.
 fn may_displace(h: &History, new: ConnIx, old: ConnIx, at: u64) -> bool {
     h.conns[new as usize].device_id == h.conns[old as usize].device_id || is_master(h, new, at).yes
 }
 
-/// Connections of which nobody knows whether they were accepted: they ended before their CONNECT was answered, or its first answer
-/// may have been lost between nodes, and token or ban refused the repeat. Each with the time of that refusal.
+/// Returns the connections whose login may have been accepted although they got no successful CONNACK.
+///
+/// There are two cases:
+///
+/// - The connection ended before its CONNACK. The value is `u64::MAX`.
+/// - The acceptance may have been lost between nodes, and the retry was rejected because of the token or a ban. The
+///   value is the time of the rejection.
 fn uncertain_logins(h: &History) -> BTreeMap<usize, u64> {
     let presences = if h.is_cluster() { presences(h) } else { BTreeMap::new() };
     let registered: BTreeSet<ConnIx> = presences.values().flatten().map(|p| p.conn).collect();
@@ -138,7 +148,10 @@ pub(super) fn is_banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {
     h.model().flag(&person_key(uid), |f| f.ban, from, to)
 }
 
-/// Connections of flags whose tokens were cleared, or replaced by a master's, end; those of who is banned all do.
+/// Checks that API calls close the connections that they must close.
+///
+/// A device quit or a new master token closes the connections with that device flag. A ban closes all connections of
+/// the user.
 fn check_forced_logouts(
     h: &History,
     lifetimes: &ConnLifetimes,
@@ -158,7 +171,7 @@ fn check_forced_logouts(
             }
             _ => continue,
         };
-        // What a token has ended already keeps the longer time it was given.
+        // A connection that is already closing after a token change keeps its later deadline.
         let already_quitting = flags
             .iter()
             .any(|f| h.model().may_quit(uid, *f, call.started.saturating_sub(TOKEN_KICK_TIMEOUT), call.started));
@@ -166,7 +179,7 @@ fn check_forced_logouts(
         let deadline = fault_windows.cluster_deadline(call.ended.unwrap_or(u64::MAX), timeout + slack);
         let deadline = deadline.saturating_add(stalled_within(h, call.started, deadline));
         let Some(user) = h.user_ix(uid).filter(|_| deadline < end) else { continue };
-        // A ban may be over before the node of a connection can be told of it.
+        // During a fault, a ban may be lifted before the connection's node is notified of it.
         let lifted = matches!(call.request, ApiRequest::SetChannel { .. }) && is_banned(h, uid, deadline, deadline).no;
         if lifted && fault_windows.is_disrupted(call.started, deadline) {
             continue;
@@ -179,7 +192,7 @@ fn check_forced_logouts(
             }
             checked += 1;
             if lifetimes.ended[ix].is_none_or(|at| at > deadline) && !lifetimes.frozen[ix] {
-                let message = format!("{} outlived {:?}", h.show_conn(ix as ConnIx), call.request);
+                let message = format!("{} was not closed in time after {:?}", h.show_conn(ix as ConnIx), call.request);
                 return violation("INV-28", deadline, message);
             }
         }
@@ -194,7 +207,7 @@ mod tests {
     use crate::history::ConnInfo;
     use wukong_api::store::lists::ChannelFlags;
 
-    /// The user of connection 0 logs in again at 10 s, on connection 2.
+    /// Returns a history in which the user of connection 0 logs in again at 10 s, on connection 2.
     fn second_login(events: &[(u64, Event)], modify: impl Fn(&mut ConnInfo)) -> History {
         let mut all = vec![(10, Event::Connack { conn: 2, reason: 1 })];
         all.extend_from_slice(events);
@@ -217,11 +230,11 @@ mod tests {
 
     #[test]
     fn login_kicks_only_conflicting_connections() {
-        // The same device comes back.
+        // The same device reconnects.
         assert_passes(check, &second_login(&[(12, KICKED), END], |_| {}), &[]);
         assert_violates(check, &second_login(&[END], |_| {}), &[], "INV-28");
         assert_violates(check, &second_login(&[(30, KICKED), END], |_| {}), &[], "INV-28");
-        // Another device of a slave stays.
+        // A slave login from another device kicks no connection.
         let slave = |info: &mut ConnInfo| info.device_id = "other".into();
         assert_eq!(check(&second_login(&[END], slave), &[]), Ok(0));
         assert_violates(check, &second_login(&[(12, KICKED), END], slave), &[], "INV-28");
@@ -284,7 +297,7 @@ mod tests {
         set_token(&mut h, 1);
         h.events[0].0 = 4 * SEC;
         assert_passes(check, &h, &[]);
-        // A connection of another flag is none of its business.
+        // A master login must not kick a connection with another device flag.
         let mut h = second_login(&[(12, KICKED), END], other);
         set_token(&mut h, 1);
         h.conns[0].flag = 1;

@@ -1,5 +1,8 @@
-//! INV-28, its other half: whoever has to go is told so, unless the same device has come back, and has time to hear it; what they said
-//! before is answered.
+//! Checks the second part of INV-28: a kicked client gets a DISCONNECT, has time to read it, and gets the SENDACKs for
+//! its earlier SENDs.
+//!
+//! No DISCONNECT is required if the same device has reconnected, the user is banned, or the user has too many
+//! connections.
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::kick::is_banned;
@@ -12,18 +15,19 @@ use wukong_api::config::UserLimits;
 use wukong_api::error::CloseReason;
 use wukong_api::limits::{CONNS_PER_UID, KICK_CLOSE_DELAY, TOKEN_KICK_CLOSE_DELAY};
 
-/// Less what a clock may run fast by.
+/// The delay between DISCONNECT and close, minus a margin for fast clocks.
 const CLOSE_DELAY_MIN: u64 = KICK_CLOSE_DELAY.as_nanos() as u64 - 10 * MS;
-/// A SEND that nothing holds up is answered within this.
+/// Maximum SENDACK latency if no fault or interceptor delays the SEND.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let lifetimes = conn_lifetimes(h);
     let fault_windows = FaultWindows::new(h);
     let interceptor_calls = InterceptorCalls::new(h);
-    // Where users may send little, what was read long ago is still being decoded.
+    // With reduced rate limits, the server may still be decoding input that it read long ago.
     let rate_limited = h.rate_limits != UserLimits::default();
-    // The first message of a channel takes a cluster a dozen syncs, one after the other.
+    // In a cluster, the first message of a channel needs about a dozen sequential disk syncs. On slow nodes, that
+    // exceeds `ACK_TIMEOUT`.
     let normal_speed = h.hooks.normal_speed || !h.is_cluster();
     let mut disconnects: BTreeMap<ConnIx, u64> = BTreeMap::new();
     let mut unacked: BTreeMap<ConnIx, BTreeMap<u32, u64>> = BTreeMap::new();
@@ -62,11 +66,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     if reconnected || user_conn_count > CONNS_PER_UID {
                         continue;
                     }
-                    return violation("INV-28", *at, format!("{} had to go, and was not told", name()));
+                    return violation("INV-28", *at, format!("{} was kicked without a DISCONNECT", name()));
                 };
                 if *at < disconnect_at + CLOSE_DELAY_MIN {
                     let message =
-                        format!("{} was closed {} ms after it was told to go", name(), (at - disconnect_at) / MS);
+                        format!("{} was closed only {} ms after its DISCONNECT", name(), (at - disconnect_at) / MS);
                     return violation("INV-28", *at, message);
                 }
                 let is_overdue = |intent, sent_at: u64| {
@@ -83,7 +87,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return violation(
                         "INV-28",
                         *at,
-                        format!("{} had to go without the answer to message {intent}", name()),
+                        format!("{} was kicked without the SENDACK for message {intent}", name()),
                     );
                 }
             }
@@ -107,7 +111,7 @@ mod tests {
         assert_events_violate(check, &[(5, kicked)], 0, "INV-28");
         assert_events_violate(check, &[(1, send(0)), (3, disconnect), (5, kicked)], 0, "INV-28");
         assert_events_pass(check, &[(3, disconnect), (4, send(0)), (5, kicked)], 0);
-        // The same device has come back.
+        // No DISCONNECT is required if the same device has reconnected.
         let mut h = history(&[(5, kicked)]);
         h.conns.push(h.conns[0].clone());
         assert_passes(check, &h, &[]);

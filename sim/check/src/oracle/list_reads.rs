@@ -1,5 +1,7 @@
-//! Reads of a channel's lists: who is certainly on a list is told, who certainly is not is not, and a list that is put in the place of
-//! another one is seen whole or not at all (docs/guide/messenger.md, "Lists"; INV-46 of reads).
+//! Checks INV-46 for reads of a channel's member, allow and deny lists: a read returns every user who is certainly on
+//! the list, and no user who certainly is not.
+//!
+//! Replacing a list is atomic, so a read returns either the old or the new list (docs/guide/messenger.md).
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};
@@ -22,14 +24,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         else {
             continue;
         };
-        // The list of a temporary channel is made by what is sent to it.
+        // Skip later pages, and temporary channels, whose lists are built from the messages sent to them.
         if !after.is_empty() || channel.kind == channel_type::TEMP {
             continue;
         }
         let at = call.ended.unwrap_or(call.started);
         let returned: BTreeSet<&Text> = entries.iter().map(|e| &e.uid).collect();
         if returned.len() != entries.len() {
-            return violation("INV-35", at, format!("a page of {list:?} of {} names somebody twice", channel.id));
+            return violation("INV-35", at, format!("{list:?} of {}: page has a duplicate uid", channel.id));
         }
         for uid in h.users.iter().chain(returned.iter().copied()) {
             checked += 1;
@@ -37,7 +39,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             let is_returned = returned.contains(uid);
             if (is_returned && !possible.yes) || (!is_returned && !possible.no) {
                 let message = format!(
-                    "{list:?} of {}: {uid} is {}told, possible {possible:?}",
+                    "{list:?} of {}: {uid} was {}returned; possible membership: {possible:?}",
                     channel.id,
                     if is_returned { "" } else { "not " }
                 );
@@ -68,7 +70,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// The record of a channel says how long each list is that was read at the same time.
+/// Checks that the counts in a channel record match the lengths of the lists that were read at the same time.
 fn check_counts(
     h: &History,
     started: u64,
@@ -90,14 +92,15 @@ fn check_counts(
         checked += 1;
         let count = record.map_or(0, |record| record.list(*list).count);
         if count != entries.len() as u64 {
-            let message = format!("{list:?} of {}: {count} are counted, {} are there", channel.id, entries.len());
+            let message =
+                format!("{list:?} of {}: count is {count}, but the list has {} entries", channel.id, entries.len());
             return violation("INV-46", started, message);
         }
     }
     Ok(checked)
 }
 
-/// Of a list that is being replaced either the old one or the new one is told.
+/// Checks that a read during the replacement of a list returned either the old or the new list.
 fn check_atomic_replace(
     h: &History,
     started: u64,
@@ -118,7 +121,7 @@ fn check_atomic_replace(
         return violation(
             "INV-46",
             at,
-            format!("{list:?} of {}: half of the old list and half of the new one", channel.id),
+            format!("{list:?} of {}: read returned a mix of the old and the new list", channel.id),
         );
     }
     Ok(())
@@ -151,7 +154,7 @@ mod tests {
         assert_violates(check, &history_with(&["a"], 5), &[], "INV-46");
         assert_violates(check, &history_with(&["a", "b", "c"], 5), &[], "INV-46");
         assert_passes(check, &history_with(&["c", "d"], 30), &[]);
-        // While it is replaced.
+        // Reads during the replacement.
         assert_passes(check, &history_with(&["a", "b"], 12), &[]);
         assert_passes(check, &history_with(&["c", "d"], 12), &[]);
         assert_violates(check, &history_with(&["a", "b", "c"], 12), &[], "INV-46");

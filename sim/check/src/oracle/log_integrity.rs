@@ -1,4 +1,7 @@
-//! INV-1 and INV-6: logs are gapless and hold nothing that no client sent.
+//! Checks INV-1 and INV-6: the seqs of a log have no gaps, and a log holds only messages that were sent and allowed.
+//!
+//! Also checks a part of INV-14: `distributed` is not persisted while the push of a message below it is still in
+//! flight.
 
 use super::{Logs, violation};
 use crate::history::fault_windows::FaultWindows;
@@ -19,13 +22,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for (at, event) in &h.events {
         match event {
             Event::PhantomRow { reason: message, .. } => {
-                return violation("INV-6", *at, format!("a log row holds {message}"));
+                return violation("INV-6", *at, format!("log contains {message}"));
             }
-            // A push of an earlier leader or link may be on its way when its repetition has been accepted.
+            // After a fault, a push from an earlier leader or link may still be in flight when its retry has been
+            // accepted.
             Event::EarlyDistributed { channel, distributed, in_flight } if !fault_windows.is_disrupted(*at, *at) => {
                 let name = h.show_channel(*channel);
                 let message = format!(
-                    "{name}: distributed {distributed} was written while the push of {in_flight} was on its way"
+                    "{name}: distributed={distributed} was written while the push of seq {in_flight} was in flight"
                 );
                 return violation("INV-14", *at, message);
             }

@@ -1,5 +1,8 @@
-//! INV-29: one CONNACK per CONNECT, nothing before it, nothing after a close, and no frame a client cannot read; who is let in has the
-//! token of their device and is not banned, and who is not, has not, or is.
+//! Checks INV-29: a CONNECT gets at most one CONNACK. The server writes nothing before the CONNACK or after a close,
+//! and writes no malformed frame.
+//!
+//! An accepted user has the token of the device and is not banned. A login is rejected as unauthorized only if the
+//! token is wrong, and as banned only if the user is banned.
 
 use super::{Logs, violation};
 use crate::history::model::verdict::is_visitor;
@@ -14,7 +17,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (at, event) in &h.events {
         match *event {
             Event::ProtocolViolation { conn, reason: message } => {
-                return violation("INV-29", *at, format!("{message}, on {}", h.show_conn(conn)));
+                return violation("INV-29", *at, format!("protocol violation on {}: {message}", h.show_conn(conn)));
             }
             Event::Connack { conn, reason } => {
                 checked += 1;
@@ -26,13 +29,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     1 => token_states.0 && ban_states.0,
                     2 => token_states.1,
                     19 => ban_states.1,
-                    // The store could not be read, or the core says what is wrong with the frame.
+                    // These reasons are always allowed: a storage read failed, or the CONNECT frame is invalid.
                     14 | 15 | 21 => true,
                     _ => false,
                 };
                 if !is_justified {
                     let message = format!(
-                        "CONNACK {reason} on {}: token {token_states:?}, ban {ban_states:?}",
+                        "wrong CONNACK {reason} on {}: (valid, invalid) {token_states:?}, (ok, banned) {ban_states:?}",
                         h.show_conn(conn)
                     );
                     return violation("INV-29", *at, message);
@@ -44,12 +47,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Whether its CONNECT may have been accepted at some time until `at`.
+/// Returns whether the connection's CONNECT may have been accepted at some time up to `at`.
 pub(super) fn may_be_accepted(h: &History, conn: ConnIx, at: u64) -> bool {
     matches!(possible_auth_states(h, conn, at), ((true, _), (true, _)))
 }
 
-/// Whether the token may be right, and whether it may be wrong; whether the user may be free, and whether they may be banned.
+/// Returns the possible states of a login up to `at`, as `((token valid, token invalid), (not banned, banned))`.
+///
+/// Both values of a pair are `true` if the state is uncertain.
 fn possible_auth_states(h: &History, conn: ConnIx, at: u64) -> ((bool, bool), (bool, bool)) {
     let info = &h.conns[conn as usize];
     let uid = &h.users[info.user as usize];
@@ -72,7 +77,7 @@ fn possible_auth_states(h: &History, conn: ConnIx, at: u64) -> ((bool, bool), (b
     let is_valid = |t: &wukong_proto::Text| !t.is_empty() && t == token;
     let mut token_states = (tokens.iter().any(|(t, _)| is_valid(t)), tokens.iter().any(|(t, _)| !is_valid(t)));
     if is_visitor(uid) {
-        // None is needed as long as none was given to any device.
+        // A visitor needs no token as long as none of the visitor's devices has one.
         let (own, others) = h.model().has_token(uid, info.flag, info.opened, at);
         token_states =
             (own.yes && token_states.0 || own.no && others.no, own.yes && token_states.1 || own.no && others.yes);
@@ -111,7 +116,7 @@ mod tests {
         h
     }
 
-    /// The same for somebody else, whose device of flag 0 was given a token.
+    /// Returns a login history for `uid`. The visitor `v___vstr` has a token for device flag 0.
     fn login_history_as(uid: &str, flag: u8, reason: u8, token: &'static str) -> History {
         let mut h = login_history(reason, token, false);
         (h.manager_token, h.conns[2].flag) = (true, flag);

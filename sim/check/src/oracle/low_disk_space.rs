@@ -1,5 +1,7 @@
-//! While space is low nothing new is stored: a message that was first sent after every shard knew is in no log before one of
-//! them learned that space is there again.
+//! Checks LOW-SPACE: no new message is stored while disk space is low.
+//!
+//! A message is new if it was first sent after every shard knew that space is low. It must not be stored until a shard
+//! learns that space is available again.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -15,14 +17,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::Crash { .. } => low_since = None,
             Event::SendIn { intent, .. } => {
                 first_sent.entry(intent).or_insert(*at);
-                // One that is sent at the instant itself may have come before.
+                // A SEND at exactly `since` may have been handled before the low-space notification.
                 checked += u64::from(low_since.is_some_and(|since| since < *at));
             }
             Event::Stored { intent, channel, seq, .. } => {
                 let was_sent_after = |since: u64| first_sent.get(&intent).is_some_and(|sent| *sent > since);
                 if low_since.is_some_and(was_sent_after) {
-                    let message =
-                        format!("intent {intent} is stored as {}/{seq} although space is low", h.show_channel(channel));
+                    let message = format!(
+                        "message {intent} was stored as {} seq {seq} during low disk space",
+                        h.show_channel(channel)
+                    );
                     return violation("LOW-SPACE", *at, message);
                 }
             }

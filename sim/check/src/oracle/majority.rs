@@ -1,4 +1,8 @@
-//! MINORITY: a node without a majority closes its clients, so that they go elsewhere. MAJORITY: nodes that have one come to serve.
+//! Checks two invariants of a cluster:
+//!
+//! - MINORITY: a node that cannot reach a majority closes its client connections, so that the clients reconnect to
+//!   another node.
+//! - MAJORITY: nodes that form a majority become ready and elect a leader for every slot.
 
 use super::{Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;
@@ -6,11 +10,13 @@ use crate::history::cluster::Intervals;
 use crate::history::fault_windows::{outages, stalled_within};
 use crate::history::{Event, History, Violation};
 
-/// A node waits five seconds for a majority and spreads the closes over two more (semantics 3.8.8); clocks and timers have one.
+/// A node waits five seconds for a majority and spreads the closes over two more (semantics 3.8.8). One more second
+/// allows for clock drift and timer delays.
 const MINORITY_CLOSE_TIMEOUT: u64 = 8 * SEC;
-/// Enough for a stop that uses up its grace, and for several elections whose votes split.
+/// Time for the cluster to stabilize. Covers a shutdown that uses its whole grace period, and several split votes.
 const STABILIZE_TIMEOUT: u64 = 15 * SEC;
 
+/// Checks MINORITY.
 pub fn check_minority_closes_conns(h: &History, _: &Logs) -> Result<u64, Violation> {
     let lifetimes = conn_lifetimes(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
@@ -27,7 +33,7 @@ pub fn check_minority_closes_conns(h: &History, _: &Logs) -> Result<u64, Violati
                 return violation(
                     "MINORITY",
                     deadline,
-                    format!("{} is served by a node without a majority since {from}", h.show_conn(conn)),
+                    format!("{} is still open, but its node has had no majority since {from} ns", h.show_conn(conn)),
                 );
             }
         }
@@ -35,7 +41,10 @@ pub fn check_minority_closes_conns(h: &History, _: &Logs) -> Result<u64, Violati
     Ok(checked)
 }
 
-/// Other oracles wait while a cluster changes, by its own word. So that must end.
+/// Checks MAJORITY.
+///
+/// Other oracles extend their deadlines while the cluster reports itself as unstable. This check ensures that such a
+/// period ends.
 pub fn check_majority_elects_leaders(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
@@ -48,7 +57,7 @@ pub fn check_majority_elects_leaders(h: &History, _: &Logs) -> Result<u64, Viola
             return violation(
                 "MAJORITY",
                 deadline,
-                format!("nothing is wrong, and since {from} a node is not ready or a slot has not one leader"),
+                format!("no fault explains an unready node or a slot without exactly one leader since {from} ns"),
             );
         }
     }

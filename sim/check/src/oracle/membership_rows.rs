@@ -1,5 +1,8 @@
-//! INV-34: who is a member for five seconds has a live row of the channel, who is none for five seconds has not; crashes between do not
-//! matter. The parties of a pair have one when the first SENDACK leaves (judged at the tap).
+//! Checks INV-34: a user who has been a member of a channel for five seconds has a live membership row. A user who has
+//! not been a member for five seconds has none. Crashes in between do not change this.
+//!
+//! Both users of a person channel must have a row when the first SENDACK is sent. `sim/src/world/tap.rs` checks that
+//! during the run.
 
 use super::{Logs, violation};
 use crate::history::fault_windows::FaultWindows;
@@ -10,7 +13,10 @@ use crate::scenario::fault::FaultKind;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{ChannelKey, channel_type as t};
 
-/// Moments before which nothing is promised: five seconds after each start of the process, and each trouble of a cluster.
+/// Computes how far membership rows may lag behind list changes, which reach the rows through the outbox.
+///
+/// Nothing is guaranteed for five seconds after a process start, a leader change or a fault window of a cluster. The
+/// first field holds the downtimes as `(crash time, restart time)`.
 pub(super) struct OutboxLag(Vec<(u64, u64)>, FaultWindows);
 
 impl OutboxLag {
@@ -27,10 +33,12 @@ impl OutboxLag {
         Self(downtimes, FaultWindows::new(h))
     }
 
-    /// The latest moment whose changes must show at `at`; none while the process is just starting.
+    /// Returns the latest time whose list changes must be visible in the rows at `at`.
+    ///
+    /// Returns `None` shortly after a restart or a fault window, when nothing is guaranteed.
     pub fn applied_up_to(&self, h: &History, at: u64) -> Option<u64> {
         let lag = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
-        // Each page of the outbox takes several syncs: time on a slow disk does not count.
+        // Each page of the outbox needs several disk syncs, so time with a slow disk is added to the lag.
         let slow = h.faults.iter().filter(|(kind, _, to)| *kind == FaultKind::SlowDisk && to.saturating_add(lag) > at);
         let lag = lag + slow.map(|(_, from, to)| at.min(*to).saturating_sub(*from)).max().unwrap_or(0);
         let recently_started = self.0.iter().any(|(_, up)| *up <= at && *up + lag > at && *up > 0);
@@ -61,15 +69,17 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             checked += 1;
             if live != listed {
                 let name = h.show_channel(*channel);
-                let message = if live { "has no row" } else { "has a row still" };
-                return violation("INV-34", at, format!("{uid} {message} of {name}"));
+                let message = if live { "has no membership row" } else { "still has a membership row" };
+                return violation("INV-34", at, format!("{uid} {message} for {name}"));
             }
         }
     }
     Ok(checked)
 }
 
-/// Whether a user certainly has a row of a channel during the span, or certainly none; `acked` of its messages are acknowledged.
+/// Returns whether `uid` has a live row for the channel during all of `from..=to`, or `None` if that is uncertain.
+///
+/// `acked` is the channel's last acknowledged seq.
 fn has_live_row(
     h: &History,
     c: &Channel,
@@ -83,7 +93,7 @@ fn has_live_row(
         t::AGENT if h.model().may_have_ended(&c.key, uid, to) => return None,
         t::PERSON | t::AGENT if is_party && acked > 0 => return Some(true),
         t::PERSON | t::AGENT => return None,
-        // The visitor's row comes with the first message, or with their joining.
+        // A visitor's row is created by the first message, or when the visitor is added as a member.
         _ if is_party => {
             let unchanged = !h.model().has_row_changes(&c.key, uid);
             return (acked > 0 && c.key.kind == t::CUSTOMER_SERVICE && unchanged).then_some(true);
@@ -98,7 +108,7 @@ fn has_live_row(
     }
 }
 
-/// Whether a channel of this kind has rows at all.
+/// Returns whether channels of this type have membership rows.
 #[must_use]
 pub(super) fn has_rows(key: &ChannelKey) -> bool {
     !matches!(key.kind, t::LIVE | t::TEMP)
@@ -129,7 +139,7 @@ mod tests {
     fn membership_rows_follow_member_list() {
         assert_passes(check, &history_with(10, true, false), &[]);
         assert_violates(check, &history_with(10, false, false), &[], "INV-34");
-        // Not yet, and just after a start, either.
+        // Nothing is checked shortly after a list change or a restart.
         for listed in [true, false] {
             assert_eq!(check(&history_with(4, listed, false), &[]), Ok(0));
             assert_eq!(check(&history_with(10, listed, true), &[]), Ok(0));

@@ -1,4 +1,5 @@
-//! INV-38 of reads that name messages: what was acknowledged is found, what is found is what the log holds.
+//! Checks INV-38 for lookups of specific messages and of the last message: an acknowledged message is found, and every
+//! returned message matches the log.
 
 use super::audience::is_visible_to;
 use super::{Logs, violation};
@@ -24,7 +25,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                     r.seq <= low && r.expire == 0 && is_requested(r) && is_visible_to(&locator.login_uid, r)
                 });
                 let missing = expected.clone().find(|r| !page.messages.iter().any(|m| m == *r));
-                missing.map(|r| format!("seq {} is not found", r.seq))
+                missing.map(|r| format!("acked seq {} was not found", r.seq))
             }
             ApiRequest::LastMessage { locator } => last_message_error(&locator.login_uid, page, log, low, high),
             _ => continue,
@@ -32,7 +33,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         checked += 1;
         let mismatch =
             page.messages.iter().find(|m| (m.seq as usize).checked_sub(1).and_then(|i| log.get(i)) != Some(m));
-        let error = error.or_else(|| mismatch.map(|m| format!("seq {} is not what the log holds", m.seq)));
+        let error = error.or_else(|| mismatch.map(|m| format!("returned seq {} differs from the log", m.seq)));
         if let Some(message) = error {
             let at = call.ended.unwrap_or(call.started);
             return violation("INV-38", at, format!("{}: {message} ({:?})", h.show_channel(channel), call.request));
@@ -41,6 +42,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
+/// Checks the response to a last-message request and returns a description of the error, if any.
+///
+/// During the call, the channel's last seq was in `low..=high`.
 fn last_message_error(
     uid: &Text,
     page: &MessagePage,
@@ -49,14 +53,14 @@ fn last_message_error(
     high: u64,
 ) -> Option<String> {
     if !(low..=high.max(low)).contains(&page.end) {
-        return Some(format!("the last seq is {}, the log was between {low} and {high}", page.end));
+        return Some(format!("returned last seq {}, but the log ended between {low} and {high}", page.end));
     }
     let expected = log
         .get(..page.end as usize)
         .and_then(|log| log.iter().rfind(|r| is_visible_to(uid, r)))
         .filter(|r| r.expire == 0);
     let missing = expected.is_some_and(|r| page.messages.first() != Some(r)) || page.messages.len() > 1;
-    missing.then(|| format!("the message of the last seq {} is not told", page.end))
+    missing.then(|| format!("did not return exactly the last visible message up to seq {}", page.end))
 }
 
 #[cfg(test)]

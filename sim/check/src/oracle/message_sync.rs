@@ -1,4 +1,5 @@
-//! INV-35 and INV-38: a message sync returns exactly the window of semantics 6.6, and everything acknowledged before it.
+//! Checks INV-35 and INV-38: a message sync returns exactly the window defined in semantics 6.6, including every
+//! message in it that was acknowledged before the call.
 
 use super::audience::is_visible_to;
 use super::{Logs, violation};
@@ -6,13 +7,15 @@ use crate::history::{History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse, MessageSync};
 use wukong_api::store::Record;
 
-/// First and last seq that a sync must return when the log ends at `last`; none for an empty answer.
+/// Returns the first and last seq (inclusive) that a sync must return if the log ends at seq `last`.
+///
+/// Returns `None` if the response must be empty.
 #[must_use]
 pub fn window(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
     window_with_limit(q, last, limit(q))
 }
 
-/// What a sync would return if an answer could hold any number of messages.
+/// Returns the window of a sync as if there were no limit on the number of messages.
 fn unlimited_window(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
     window_with_limit(q, last, u64::MAX)
 }
@@ -37,11 +40,12 @@ fn window_with_limit(q: &MessageSync, last: u64, n: u64) -> Option<(u64, u64)> {
     (from <= to).then_some((from, to))
 }
 
-/// Whether the window holds more than what one answer may carry: then the answer must say so.
+/// Returns whether the limit cut off part of the window. If so, the response must set `more`.
 fn is_truncated(q: &MessageSync, last: u64, returned: Option<(u64, u64)>) -> bool {
     returned.is_some_and(|(a, b)| b - a + 1 >= limit(q)) && unlimited_window(q, last) != returned
 }
 
+/// Returns the effective limit of a sync: 100 by default, and at most 10,000.
 const fn limit(q: &MessageSync) -> u64 {
     if q.limit <= 0 {
         100
@@ -52,11 +56,14 @@ const fn limit(q: &MessageSync) -> u64 {
     }
 }
 
-/// Whether an answer is right for a log that ends at `last`.
+/// Returns whether `seqs` and `more` are a correct response for a log that ends at seq `last`.
+///
+/// `wall` is the latest wall-clock time of the call, in milliseconds.
 fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64, wall: u64) -> bool {
     let expected = window(q, last);
     let record = |s: u64| (s as usize).checked_sub(1).and_then(|i| log.get(i));
-    // Whatever has a lifetime may be hidden, and then a page goes on behind what is.
+    // Any message with an expiry may have expired, and a page continues past expired messages. Only weaker checks are
+    // possible.
     if log.iter().take(last as usize).any(|r| r.expire > 0) {
         let unlimited = unlimited_window(q, last);
         let ascending = seqs.windows(2).all(|w| w[0] < w[1]);
@@ -79,7 +86,8 @@ fn is_valid_page(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last
         && (more || !is_truncated(q, last, expected))
 }
 
-/// Messages for others take no place on a page.
+/// Checks a page of a log in which some messages are hidden from the reader. Hidden messages do not count toward the
+/// limit.
 fn is_valid_page_with_hidden(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64) -> bool {
     let unlimited = unlimited_window(q, last);
     let inside = log.iter().filter(|r| unlimited.is_some_and(|(a, b)| (a..=b).contains(&r.seq)));
@@ -89,6 +97,12 @@ fn is_valid_page_with_hidden(q: &MessageSync, log: &[Record], seqs: &[u64], more
     seqs == page && if more { n as u64 == limit(q) } else { n == all.len() }
 }
 
+/// Checks every message sync in the history, and returns the number of syncs checked.
+///
+/// # Errors
+///
+/// Returns a violation if a sync returned the wrong window, an expired or altered message, or data that was not yet
+/// durable.
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for call in &h.calls {
@@ -103,28 +117,20 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let seqs: Vec<u64> = page.messages.iter().map(|m| m.seq).collect();
         let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
         if let Some(m) = page.messages.iter().find(|m| m.is_expired(call.wall.0)) {
-            return violation("INV-35", at, format!("{name}: seq {} was told, whose lifetime is over", m.seq));
+            return violation("INV-35", at, format!("{name}: sync returned expired seq {}", m.seq));
         }
         let is_valid_at = |last: u64| is_valid_page(q, log, &seqs, page.more, last, call.wall.1);
         if !(low..=high.max(low)).any(is_valid_at) {
             let message =
-                format!("{name}: {q:?} answered {seqs:?} more={} with the log between {low} and {high}", page.more);
+                format!("{name}: {q:?} returned {seqs:?} more={} for a last seq in {low}..={high}", page.more);
             return violation("INV-35", at, message);
         }
         if !call.durable {
-            return violation(
-                "INV-38",
-                at,
-                format!("{name}: a read returned what a crash could still take back: {seqs:?}"),
-            );
+            return violation("INV-38", at, format!("{name}: sync returned data that was not yet durable: {seqs:?}"));
         }
         for m in &page.messages {
             if (m.seq as usize).checked_sub(1).and_then(|i| log.get(i)).is_none_or(|r| r != m) {
-                return violation(
-                    "INV-35",
-                    at,
-                    format!("{name}: a read returned {m:?}, which is not what the log holds"),
-                );
+                return violation("INV-35", at, format!("{name}: sync returned {m:?}, which differs from the log"));
             }
         }
     }

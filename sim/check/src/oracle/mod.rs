@@ -1,5 +1,18 @@
-//! Guarantees, one file each: pure functions over a history and the logs that the disk held at the end.
-//! A timeout or a lost connection means "unknown", never "did not happen".
+//! Oracles: checks that run after a simulation run and verify the server's invariants.
+//!
+//! Each oracle is a pure function of the recorded [`History`] and the final channel logs, and has its own file. Labels
+//! such as `INV-4`, and citations such as "semantics 6.6", refer to `docs/spec/semantics.md`.
+//!
+//! Conventions that all oracles share:
+//!
+//! - A timeout or a lost connection means that the outcome is unknown, not that the operation failed. An oracle reports
+//!   a violation only if no possible outcome explains the history.
+//! - An *intent* is a message that a client or the backend wanted to send, including all its resends. In a violation
+//!   message, "message 7" is the intent with index 7.
+//! - Times and durations are nanoseconds of simulated time.
+//! - A *fault window* is a period in which a shard, disk or link may not have worked. Most deadlines start again at its
+//!   end.
+//! - The *recovery phase* is the last part of a run. Faults have stopped, and the clients do their final reads.
 
 mod audience;
 mod availability;
@@ -61,13 +74,15 @@ use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
-/// The log of each channel, by index, as the disk held it in the end.
+/// The records that each channel's log holds on disk at the end of a run, indexed by channel.
 pub type Logs = [Vec<Record>];
 
-/// Looks for a violation; the number of things it could judge otherwise.
+/// An oracle. Returns the number of items that it checked, or the first violation that it found.
+///
+/// A count of 0 means that the run did not exercise the invariant.
 pub type Check = fn(&History, &Logs) -> Result<u64, Violation>;
 
-/// Every oracle by name.
+/// The oracles that check every run, with their names. An oracle's name is the name of its source file.
 pub const ALL: [(&str, Check); 54] = [
     ("durability", durability::check),
     ("log_integrity", log_integrity::check),
@@ -125,7 +140,7 @@ pub const ALL: [(&str, Check); 54] = [
     ("sendack_latency", hooks::sendack_latency::check),
 ];
 
-/// Those of clusters, each with the number of nodes that it takes.
+/// Additional oracles for clusters, each with the minimum number of nodes that it needs.
 const CLUSTER_ORACLES: [(usize, (&str, Check)); 5] = [
     (2, ("forwarding", forwarding::check)),
     (2, ("availability", availability::check)),
@@ -134,16 +149,19 @@ const CLUSTER_ORACLES: [(usize, (&str, Check)); 5] = [
     (3, ("fault_isolation", fault_isolation::check)),
 ];
 
-/// The oracle that found a violation; none if the world did while it ran.
+/// Returns the name of the oracle that reported `violation`, or `None` if the simulator reported it during the run.
 #[must_use]
 pub fn oracle_name(violation: &Violation) -> Option<&str> {
     Some(violation.message.strip_prefix('[')?.split_once(']')?.0)
 }
 
-/// Longer silences of a connection are noted.
+/// The server's idle timeout in nanoseconds. The simulator records a connection that has no input for longer than this.
 pub const IDLE_TIMEOUT_NS: u64 = wukong_api::limits::IDLE_TIMEOUT.as_nanos() as u64;
 
-/// Judges a run: all violations, at most one per oracle, and how much each had to judge.
+/// Runs all oracles that apply to `history`.
+///
+/// Returns the violations in time order (at most one per oracle), and the number of items that each passing oracle
+/// checked. Each violation message starts with `[oracle name]`.
 #[must_use]
 pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, u64)>) {
     let (mut violations, mut checked) = (Vec::new(), Vec::new());
@@ -159,24 +177,32 @@ pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'stat
     (violations, checked)
 }
 
+/// Returns a violation of `invariant` as an error. `at` is `u64::MAX` for a violation in the final state.
 fn violation<T>(invariant: &'static str, at: u64, message: String) -> Result<T, Violation> {
     Err(Violation { invariant, at, message })
 }
 
-/// One judgement of a message: on a connection, or by a call that waits for it.
+/// One attempt to send a message, by a SEND frame or an API call, together with its result.
 struct ObservedSend {
     intent: IntentIx,
-    /// It was judged within this span, ns.
+    /// Earliest time at which the server can have decided the result.
     from: u64,
+    /// Time of the response, or `u64::MAX` if the result is unknown.
     to: u64,
-    /// None: the answer never came.
+    /// Reason code of the response. `None` if there was no response, or if the API call did not wait for the result.
     reason: Option<u8>,
+    /// Message id in the response, or 0 if the result is unknown.
     id: i64,
+    /// Seq in the response, or 0 if the result is unknown or the response has no seq.
     seq: u64,
+    /// Connection that carried the SEND. `None` for an API call.
     conn: Option<ConnIx>,
 }
 
-/// Every judgement of the run. Of several SENDs of one intent on a connection an answer belongs to its own, or to the one before.
+/// Returns all send attempts of the run.
+///
+/// If a connection sent an intent several times, a SENDACK may carry the result of its own SEND or of the previous one.
+/// Its `from` is therefore the time of the previous SEND.
 fn observed_sends(h: &History) -> Vec<ObservedSend> {
     let mut sends: BTreeMap<(ConnIx, IntentIx), (Vec<u64>, usize)> = BTreeMap::new();
     let mut out = Vec::new();
@@ -222,7 +248,7 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
     out
 }
 
-/// When each intent was first read, on any connection or by any call.
+/// Returns the time at which the server first received each intent, in a SEND or an API call (`u64::MAX` if never).
 fn first_read_times(h: &History) -> Vec<u64> {
     let mut first = vec![u64::MAX; h.intents.len()];
     for (at, event) in &h.events {
@@ -242,7 +268,9 @@ fn first_read_times(h: &History) -> Vec<u64> {
     first
 }
 
-/// Who a message is for: those it names, or whoever may be in its channel within the span.
+/// Returns whether `user` is a recipient of the message between `from` and `to`.
+///
+/// The recipients are the message's audience if it has one, and otherwise the users in its channel.
 fn is_recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64) -> Maybe {
     let i = &h.intents[intent as usize];
     match i.channel {
@@ -252,7 +280,7 @@ fn is_recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64)
     }
 }
 
-/// The connections of each user.
+/// The connections of each user, indexed by user.
 struct ConnsByUser(Vec<Vec<ConnIx>>);
 
 impl ConnsByUser {
@@ -262,7 +290,9 @@ impl ConnsByUser {
         Self(all)
     }
 
-    /// In order, those of everybody whom [`recipient`] does not rule out at once.
+    /// Returns the connections that may receive the message, in ascending order.
+    ///
+    /// This is a cheap filter to apply before [`is_recipient`]. It only narrows the result for channels of two users.
     fn candidates(&self, h: &History, intent: IntentIx) -> Vec<ConnIx> {
         let i = &h.intents[intent as usize];
         let pair = i.channel.filter(|_| i.audience.is_empty()).and_then(|c| h.channels[h.origin(c) as usize].pair());
@@ -274,10 +304,13 @@ impl ConnsByUser {
     }
 }
 
-/// When each connection began to be served, and when it ended.
+/// The lifetime of each client connection. All fields are indexed by connection.
 struct ConnLifetimes {
+    /// Time of the successful CONNACK. `None` if the connection never logged in.
     connected: Vec<Option<u64>>,
+    /// Time at which the connection was closed or broke. `None` if it was still open at the end of the run.
     ended: Vec<Option<u64>>,
+    /// Whether the client stopped reading from the connection at any time.
     frozen: Vec<bool>,
 }
 
@@ -297,14 +330,14 @@ fn conn_lifetimes(h: &History) -> ConnLifetimes {
     lifetimes
 }
 
-/// Links of the process that ends at the last crash or still runs are compared by their end only.
+/// Returns whether `conn` had not ended by `at`. Does not check that it had already been opened.
 fn is_open_at(lifetimes: &ConnLifetimes, conn: ConnIx, at: u64) -> bool {
     lifetimes.ended[conn as usize].is_none_or(|end| end > at)
 }
 
 #[cfg(test)]
 pub(crate) mod synthetic {
-    //! Histories made by hand.
+    //! Helpers that build small histories for the unit tests of the oracles.
 
     use super::*;
     use crate::clock::SEC;
@@ -315,7 +348,10 @@ pub(crate) mod synthetic {
     use wukong_api::store::lists::ListKind;
     use wukong_proto::Text;
 
-    /// Two users, one channel, two connections (0 of the sender, 1 of the receiver), three messages.
+    /// Returns a history with the given events, whose times are in seconds.
+    ///
+    /// The history has the users `a` and `b`, their person channel, and three intents from `a`. Connection 0 belongs to
+    /// `a`, and connection 1 to `b`.
     pub fn history(events: &[(u64, Event)]) -> History {
         let mut h = History::default();
         let (a, b) = (h.intern_user("a"), h.intern_user("b"));
@@ -339,7 +375,8 @@ pub(crate) mod synthetic {
         h
     }
 
-    /// A group `g` of which both are members from the first second on; its channel.
+    /// Adds a group `g` whose members are `a` and `b` from second 1 on, and addresses all intents to it. Returns the
+    /// group's index.
     pub fn add_group(h: &mut History) -> ChannelIx {
         let key = ChannelKey { id: Text::from("g"), kind: 2 };
         let channel = h.intern_channel(key, Vec::new());
@@ -351,7 +388,7 @@ pub(crate) mod synthetic {
         channel
     }
 
-    /// A change of the members of `g` that was answered; times are seconds.
+    /// Adds a successful call that changes the members of group `g`. Times are in seconds.
     pub fn change_members(h: &mut History, started: u64, ended: u64, change: ListChange) {
         let channel = ChannelKey { id: Text::from("g"), kind: 2 };
         add_call(
@@ -363,25 +400,28 @@ pub(crate) mod synthetic {
         );
     }
 
+    /// Adds a completed API call. Times are in seconds.
     pub fn add_call(h: &mut History, started: u64, ended: u64, request: ApiRequest, response: ApiResponse) {
         h.calls.push(Call::completed(request, started * SEC, ended * SEC, response));
     }
 
-    /// The same as `good` and `bad`, of a history that was worked on.
+    /// Asserts that the oracle finds no violation and checks at least one item.
     pub fn assert_passes(check: Check, h: &History, logs: &Logs) {
-        assert!(check(h, logs).unwrap() > 0, "vacuous");
+        assert!(check(h, logs).unwrap() > 0, "the oracle checked nothing");
     }
 
+    /// Asserts that the oracle reports a violation of `invariant`.
     pub fn assert_violates(check: Check, h: &History, logs: &Logs, invariant: &str) {
         let v = check(h, logs).unwrap_err();
         assert_eq!(v.invariant, invariant, "{}", v.message);
     }
 
-    /// The log that holds messages 0, 1, … in order.
+    /// Returns the logs of a single channel that holds the first `n` intents in order.
     pub fn log(n: u64) -> Vec<Vec<Record>> {
         vec![(0..n).map(record).collect()]
     }
 
+    /// Returns the stored record of intent `i`, with seq `i + 1` and message id `100 + i`.
     pub fn record(i: u64) -> Record {
         Record {
             seq: i + 1,
@@ -393,27 +433,33 @@ pub(crate) mod synthetic {
         }
     }
 
+    /// Returns a successful SENDACK on connection 0.
     pub fn ack(intent: u32, seq: u64) -> Event {
         Event::AckOut { conn: 0, intent, id: 99 + seq as i64, seq, reason: 1, violations: ViolationFlags::default() }
     }
 
+    /// Returns a RECV on connection 1.
     pub fn recv(intent: u32, seq: u64) -> Event {
         let id = 99 + seq as i64;
         Event::RecvOut { conn: 1, channel: 0, seq, id, intent, dup: false, violations: ViolationFlags::default() }
     }
 
+    /// Returns a write to the log of channel 0.
     pub fn stored(intent: u32, seq: u64) -> Event {
         Event::Stored { channel: 0, seq, intent, id: 99 + seq as i64, node: 0 }
     }
 
+    /// Returns a SEND on connection 0.
     pub fn send(intent: u32) -> Event {
         Event::SendIn { conn: 0, intent }
     }
 
+    /// Asserts that the oracle passes, and checks at least one item, for `events` and a log of `rows` messages.
     pub fn assert_events_pass(check: Check, events: &[(u64, Event)], rows: u64) {
-        assert!(check(&history(events), &log(rows)).unwrap() > 0, "vacuous");
+        assert!(check(&history(events), &log(rows)).unwrap() > 0, "the oracle checked nothing");
     }
 
+    /// Asserts that the oracle reports a violation of `invariant` for `events` and a log of `rows` messages.
     pub fn assert_events_violate(check: Check, events: &[(u64, Event)], rows: u64, invariant: &str) {
         let v = check(&history(events), &log(rows)).unwrap_err();
         assert_eq!(v.invariant, invariant, "{}", v.message);

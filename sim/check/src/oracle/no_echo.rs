@@ -1,11 +1,11 @@
-//! INV-16: the connection that sent a message never receives it.
+//! Checks INV-16: the connection that sent a message never receives it.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // The origin is certain when an intent was read on one connection only.
+    // The sending connection is known only if all SENDs of an intent used the same connection.
     let mut origin: BTreeMap<u32, Option<u32>> = BTreeMap::new();
     for (_, event) in &h.events {
         if let Event::SendIn { conn, intent } = *event {
@@ -17,7 +17,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let Event::RecvOut { conn, intent, channel, seq, .. } = *event else { continue };
         checked += 1;
         if origin.get(&intent) == Some(&Some(conn)) {
-            let message = format!("{} seq {seq} came back to {}", h.show_channel(channel), h.show_conn(conn));
+            let message = format!("{} seq {seq} was echoed to {}", h.show_channel(channel), h.show_conn(conn));
             return violation("INV-16", *at, message);
         }
     }

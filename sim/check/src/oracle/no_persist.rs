@@ -1,4 +1,5 @@
-//! INV-12: what asks not to be stored is in no log, has seq 0 everywhere, and is written once.
+//! Checks INV-12: a `no_persist` message is not in any log, has seq 0 in every frame and response, and is written to a
+//! connection at most once.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::payloads::tag;
@@ -11,11 +12,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for r in logs.iter().flatten() {
         let intent = tag(&r.payload).filter(|i| (*i as usize) < h.intents.len());
         if r.flags.no_persist() || intent.is_some_and(is_no_persist) {
-            return violation(
-                "INV-12",
-                u64::MAX,
-                format!("message {intent:?} asked not to be stored, and is seq {}", r.seq),
-            );
+            return violation("INV-12", u64::MAX, format!("no_persist message {intent:?} was stored as seq {}", r.seq));
         }
     }
     for send in observed_sends(h).into_iter().filter(|send| is_no_persist(send.intent)) {
@@ -24,7 +21,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             return violation(
                 "INV-12",
                 send.to,
-                format!("message {} is not stored, and was answered with seq {}", send.intent, send.seq),
+                format!("no_persist message {} was acked with seq {}", send.intent, send.seq),
             );
         }
     }
@@ -36,7 +33,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
         checked += 1;
         if seq != 0 || !written.insert((conn, id)) {
-            let message = format!("message {intent} is not stored: seq {seq}, written again to {}", h.show_conn(conn));
+            let message =
+                format!("no_persist message {intent} has a seq ({seq}) or is a duplicate on {}", h.show_conn(conn));
             return violation("INV-12", *at, message);
         }
     }

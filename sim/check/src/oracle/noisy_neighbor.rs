@@ -1,5 +1,8 @@
-//! RATE-LIMIT: a user who sends more than their limits allow is slowed down, and refused nothing for it. OUTPUT-BUFFER: who is closed for what waits
-//! for all clients had a good part of it.
+//! Checks two invariants that limit the effect of one client on the others:
+//!
+//! - RATE-LIMIT: a user who exceeds the rate limits is slowed down, but no message is rejected because of that.
+//! - OUTPUT-BUFFER: a connection that is closed because of the shard's total output buffer limit had more than an equal
+//!   share of that limit buffered.
 
 use super::{Logs, violation};
 use crate::clock::SEC;
@@ -9,13 +12,15 @@ use wukong_api::error::CloseReason;
 use wukong_api::limits;
 use wukong_proto::ReasonCode;
 
-/// What somebody sent as a system account is answered within this after they are none any more.
+/// After a user stops being a system account, SENDs from before the change are acknowledged within this time.
 const SYSTEM_UID_GRACE: u64 = 5 * SEC;
 
-/// Until when the messages of a user are paid for, and the connections on which they sent.
+/// One user's consumption of the message rate limit.
 #[derive(Default)]
 struct RateUsage {
+    /// Time up to which the user's messages have used up the allowed rate.
     consumed_until: u64,
+    /// Number of connections on which the user has sent messages.
     conns: u64,
 }
 
@@ -24,11 +29,12 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let burst = u64::from(h.rate_limits.burst) * SEC;
     let mut users: BTreeMap<u32, RateUsage> = BTreeMap::new();
     let mut seen_conns = vec![false; h.conns.len()];
-    // Answers that ask to come again later; each has another cause than the pace of its user.
+    // `limited` counts RateLimit responses. Each must be explained by overload, not by the user's send rate.
     let (mut checked, mut limited) = (0, 0);
     for (at, event) in &h.events {
         match *event {
-            // What was used is forgotten with the process. Connections to another one may have as much under way as before.
+            // A restart or leader change resets the rate limiters, and each connection gets its allowance of SENDs in
+            // flight again.
             _ if event.resets_volatile_state() => {
                 users.clear();
                 seen_conns.fill(false);
@@ -36,23 +42,28 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::AckOut { conn, reason, .. } => {
                 checked += 1;
                 limited += u64::from(ReasonCode(reason) == ReasonCode::RATE_LIMIT);
-                // Of a cluster `availability` says what may be refused.
+                // For a cluster, the `availability` oracle checks which rejections are allowed.
                 if h.fault_free && !h.is_cluster() && limited > h.overload_refusals {
-                    return violation("RATE-LIMIT", *at, format!("{} was refused for its pace", h.show_conn(conn)));
+                    return violation(
+                        "RATE-LIMIT",
+                        *at,
+                        format!("{} got RateLimit without overload", h.show_conn(conn)),
+                    );
                 }
                 let user = h.conns[conn as usize].user;
-                // System accounts have no limits.
+                // System accounts are not rate limited.
                 if h.model().is_system(&h.users[user as usize], at.saturating_sub(SYSTEM_UID_GRACE), *at).yes {
                     continue;
                 }
                 let usage = users.entry(user).or_default();
                 usage.conns += u64::from(!std::mem::replace(&mut seen_conns[conn as usize], true));
                 usage.consumed_until = usage.consumed_until.max(*at) + message_interval;
-                // Each connection may have as much under way as it may be owed answers for, and a message a second passes in any case.
+                // Each connection may have `PENDING_ACKS_MAX` SENDs in flight, and one message per second always
+                // passes.
                 let slack = 2 * usage.conns * limits::PENDING_ACKS_MAX as u64 * message_interval;
                 if h.rate_limits.messages > 0 && usage.consumed_until - at > burst + slack {
                     let message = format!(
-                        "{} sends {} s ahead of its limits",
+                        "{} is {} s ahead of its rate limit",
                         h.show_conn(conn),
                         (usage.consumed_until - at) / SEC
                     );
@@ -64,7 +75,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let peak_buffered = h.conns[conn as usize].peak_buffered;
                 if peak_buffered * h.conns.len() as u64 <= h.shard_output_buffer_max {
                     let message = format!(
-                        "{} was closed for {peak_buffered} of {} bytes",
+                        "{} was closed with only {peak_buffered} bytes buffered; the shard limit is {}",
                         h.show_conn(conn),
                         h.shard_output_buffer_max
                     );

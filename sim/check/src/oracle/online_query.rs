@@ -1,4 +1,5 @@
-//! INV-41 of answers: whoever asks who is online is told every device that is connected all the time, and none that is long gone.
+//! Checks online status queries (reported as INV-41): a response lists every device that was connected during the whole
+//! call, and no device that disconnected long before it.
 
 use super::{ConnLifetimes, IDLE_TIMEOUT_NS, Logs, conn_lifetimes, violation};
 use crate::clock::SEC;
@@ -8,7 +9,7 @@ use std::collections::BTreeSet;
 use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice};
 use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
 
-/// Whoever has to go counts as gone before the connection ends.
+/// A kicked connection counts as offline for up to this long before it is closed.
 const KICK_MARGIN: u64 = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -35,7 +36,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
                 checked += 1;
                 if !returned.contains(&OnlineDevice { uid: uid.clone(), device_flag: info.flag }) {
-                    return violation("INV-41", to, format!("{} is not told as online", h.show_conn(ix as ConnIx)));
+                    return violation("INV-41", to, format!("{} is not listed as online", h.show_conn(ix as ConnIx)));
                 }
             }
             for device in returned.iter().filter(|d| d.uid == *uid) {
@@ -44,7 +45,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     info.flag == device.device_flag
                         && may_be_online(h, &lifetimes, &fault_windows, &broken_conns, ix, from)
                 }) {
-                    return violation("INV-41", to, format!("{device:?} is told as online, and is long gone"));
+                    return violation("INV-41", to, format!("{device:?} is listed as online long after its close"));
                 }
             }
         }
@@ -52,7 +53,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// The server may not have heard that the connection ended.
+/// Returns whether the server may still consider `conn` online at `from`, because it may not have detected the end of
+/// the connection yet.
 fn may_be_online(
     h: &History,
     lifetimes: &ConnLifetimes,

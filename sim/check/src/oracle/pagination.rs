@@ -1,5 +1,7 @@
-//! INV-35 of lists: whoever reads one page by page gets the whole of it, each once and in its order. Judged in the end, when nothing
-//! changes any more.
+//! Checks INV-35 for lists: reading a list page by page returns the same entries, in the same order, as reading it in
+//! one call.
+//!
+//! Only reads in the recovery phase are compared, because the lists no longer change then.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -7,15 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::ChannelKey;
 
-/// As many as one answer may hold: whoever asks for so many reads the whole list.
+/// Maximum number of entries in one response. The oracle treats a read with this limit as a read of the whole list.
 pub const FULL_LIST_LIMIT: u32 = 10_000;
 
+/// The results of the final reads of one list.
 #[derive(Default)]
 struct ListReads {
+    /// Entries returned by the read of the whole list. `None` if there was no such read.
     full: Option<Vec<String>>,
+    /// Entries of all pages, concatenated. `None` if there was no paged read.
     paged: Option<Vec<String>>,
-    /// Channels whose first message was never acknowledged. A read may take them up, which makes their rows (semantics 6.2.8).
+    /// Channels whose first message was never acknowledged. A read may load such a channel, which creates its
+    /// membership rows (semantics 6.2.8), so the two reads may differ.
     unacked_channels: Vec<String>,
+    /// Time at which the last read ended.
     ended: u64,
 }
 
@@ -23,6 +30,11 @@ fn name_of(channel: &ChannelKey) -> String {
     format!("{} {}", channel.id, channel.kind)
 }
 
+/// Compares the paged read of each list with its full read, and returns the number of lists compared.
+///
+/// # Errors
+///
+/// Returns a violation of INV-35 if the two reads differ.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
         return Ok(0);
@@ -64,7 +76,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(
                 "INV-35",
                 list.ended,
-                format!("pages of the {name}: {returned:?} in the place of {expected:?}"),
+                format!("paged read of the {name} returned {returned:?} instead of {expected:?}"),
             );
         }
     }

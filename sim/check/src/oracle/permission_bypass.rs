@@ -1,10 +1,12 @@
-//! INV-44: whoever is a system account, or sends through the API without `check`, is never asked whether they may;
-//! bans and disbands bind them too.
+//! Checks INV-44: a message from a system account, or sent through the API without `check`, is never rejected because
+//! of a member, allow or deny list.
+//!
+//! Bans and disbanded channels still apply to these messages.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::{BACKEND, History, Violation};
 
-/// Reasons that the lists of a channel give.
+/// Reason codes for a rejection by a channel's lists.
 const LIST_REASONS: [u8; 4] = [3, 4, 11, 13];
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -14,7 +16,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let uid = &h.users[i.from as usize];
         let unchecked = i.device == BACKEND && !i.check_permissions;
         let system = unchecked || h.model().is_system(uid, send.from, send.to).is_certain();
-        // A visitor is one wherever they are named (semantics 3.2.4).
+        // The restrictions for visitors also apply to a visitor uid that is a system account (semantics 3.2.4).
         let visitor = !unchecked && crate::history::model::verdict::is_visitor(uid);
         if !system || visitor || i.defect != crate::history::SendDefect::None {
             continue;
@@ -27,7 +29,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(
                 "INV-44",
                 send.to,
-                format!("message {} of {uid}, a system sender: refused with {reason}", send.intent),
+                format!("message {} from system sender {uid} was rejected with reason {reason}", send.intent),
             );
         }
     }

@@ -1,4 +1,6 @@
-//! When the registry of its user counted a connection, as far as a history tells. It judges nothing itself.
+//! Estimates from a history when each connection was in its user's registry, and so counted as online.
+//!
+//! This module checks no invariant itself. The `kick` oracle and the hook oracles use it.
 
 use super::kick::is_master;
 use super::login::may_be_accepted;
@@ -10,32 +12,37 @@ use std::collections::BTreeMap;
 use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
 use wukong_proto::Text;
 
-/// The home of a user and the owner of a connection hear from each other within this.
+/// Maximum time for an update to travel between a connection's owner and its user's authority.
 pub const PROPAGATION_TIMEOUT: u64 = 5 * SEC;
 
-/// When the home of a user counted a connection.
+/// The period in which a connection may have been in its user's registry.
 pub struct Presence {
     pub conn: ConnIx,
+    /// Whether the connection has the master device level.
     pub master: Maybe,
+    /// Time at which the client opened the connection.
     pub opened: u64,
+    /// Time of the successful CONNACK. `None` if there was none.
     pub connected: Option<u64>,
-    /// When it was closed, or its process ended.
+    /// Time at which the connection was closed or its process ended. `u64::MAX` if it stayed open.
     pub ended: u64,
-    /// The earliest and the latest time at which it ceased to count.
+    /// Earliest and latest time at which the registry can have removed the connection.
     pub removed_between: (u64, u64),
-    /// See [`Self::find_possible_drops`].
+    /// Times at which the registry may have dropped the connection while it was still open.
     pub possible_drops: Vec<u64>,
 }
 
 impl Presence {
-    /// When a registry may have dropped it although it was open, so that it is reported as gone, and perhaps as back (semantics 3.8.9).
-    /// A change of the leader alone is not among these.
+    /// Returns the times at which the registry may have dropped the connection while it was still open.
+    ///
+    /// After such a drop, the connection is reported as offline, and perhaps as online again (semantics 3.8.9). A
+    /// leader change alone causes no drop.
     fn find_possible_drops(&self, h: &History, fault_windows: &FaultWindows) -> Vec<u64> {
         let info = &h.conns[self.conn as usize];
         let (slot, open) = (h.slot(&h.users[info.user as usize]), self.opened..=self.ended);
         let elections = || h.leader_changes_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
         let login_retried = elections().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
-        // Whoever misses a roll call is closed.
+        // A connection that misses a presence resync is closed.
         let missed_resync = elections().filter(|at| {
             fault_windows.has_outage(*at, at + RECOVERY_MARGIN)
                 && self.ended <= fault_windows.deadline(*at, PROPAGATION_TIMEOUT)
@@ -53,13 +60,14 @@ impl Presence {
         self.possible_drops.iter().any(|at| *at <= until)
     }
 
+    /// Returns whether the connection was in the registry between `from` and `to`.
     pub fn is_present_within(&self, from: u64, to: u64) -> Maybe {
         let certainly = self.connected.is_some_and(|at| at < from) && self.removed_between.0 > to;
         Maybe { yes: self.opened <= to && self.removed_between.1 >= from, no: !certainly }
     }
 }
 
-/// Of each user, the connections that said CONNECT and may have been accepted.
+/// Returns, by uid, the connections that sent a CONNECT and may have been accepted.
 pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
     let (mut connacks, mut closed, mut crashes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (at, event) in &h.events {
@@ -77,13 +85,13 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         let crash = crashes.iter().find(|(at, node)| *at >= info.opened && *node == info.shard >> 4).map(|(at, _)| *at);
         let ends = [crash, closed.get(&conn).copied(), h.hooks.closed.get(&conn).copied()];
         let ended = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
-        // Whoever has to go counts as gone before the connection ends, in whatever way it then does.
+        // A kicked connection leaves the registry some time before it ends, regardless of how it ends.
         let early_margin = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64
             + PROPAGATION_TIMEOUT
             + h.pause_max
             + h.overloaded_within(info.opened, ended);
         let latest = if h.hooks.normal_speed { fault_windows.deadline(ended, PROPAGATION_TIMEOUT) } else { u64::MAX };
-        // The registry ends with the process only where that is the only one.
+        // A crash removes the registry only on a standalone node.
         let crash = crash.filter(|_| !h.is_cluster());
         let removed_between = (ended.saturating_sub(early_margin), latest.min(crash.unwrap_or(u64::MAX)));
         let master = is_master(h, conn, connected.unwrap_or(removed_between.1));
@@ -97,7 +105,7 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
             possible_drops: Vec::new(),
         };
         presence.possible_drops = presence.find_possible_drops(h, &fault_windows);
-        // An acceptance that was lost may have come before the refusal of the same CONNECT.
+        // A CONNECT may have been accepted first, and rejected on a retry after the acceptance was lost.
         let was_accepted = |at| presence.may_have_dropped(at) && may_be_accepted(h, conn, at);
         if connack.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !was_accepted(*at)) {
             continue;
@@ -107,7 +115,9 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
     all
 }
 
-/// Whether nobody has taken the slot over from this node. One that is cut off goes on telling what it knows.
+/// Returns whether `node` is the current leader of `slot` at `at`. Always returns `true` for a standalone node.
+///
+/// A partitioned leader keeps reporting its stale state. It stops counting as the leader when another node takes over.
 pub fn is_slot_leader(h: &History, slot: u16, node: u8, at: u64) -> bool {
     let last = h
         .leader_changes_of(slot)

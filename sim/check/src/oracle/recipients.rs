@@ -1,5 +1,5 @@
-//! INV-15: a RECV goes to somebody who was among the channel's members at some moment between the judgement of the message and its
-//! writing; never to the system uid.
+//! Checks INV-15: a RECV is written only to a user who was a recipient at some time between the authorization of the
+//! message and the write. The system uid never receives a message.
 
 use super::{Logs, first_read_times, is_recipient, violation};
 use crate::history::{Event, History, Violation};
@@ -8,7 +8,7 @@ use wukong_api::ids::channel::SYSTEM_UID;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let first_read_at = first_read_times(h);
-    // A repetition goes where the first one went.
+    // Check only the first RECV, because a retransmission goes to the same connection even if the user has left.
     let mut written: BTreeMap<(u32, i64), ()> = BTreeMap::new();
     let mut checked = 0;
     for (at, event) in &h.events {
@@ -22,7 +22,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let is_system_uid = h.users[user as usize] == *SYSTEM_UID;
         if is_system_uid || is_recipient(h, intent, user, from, *at).is_impossible() {
             let message = format!(
-                "{} seq {seq} (message {intent}) was written to {}, which is no member of it since before {:.6} s",
+                "{} seq {seq} (message {intent}) was written to {}, not a recipient at any time since {:.6} s",
                 h.show_channel(channel),
                 h.show_conn(conn),
                 from as f64 / 1e9

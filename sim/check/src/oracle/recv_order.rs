@@ -1,4 +1,5 @@
-//! INV-17: on one connection the first RECVs of a channel have strictly increasing seqs.
+//! Checks INV-17: on one connection, the RECVs of a channel have strictly increasing seqs, not counting
+//! retransmissions.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -16,7 +17,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let channel = h.generation(channel, id);
         let previous = last_seqs.entry((conn, channel)).or_default();
         if seq <= *previous {
-            let message = format!("{} on {}: seq {seq} after {previous}", h.show_channel(channel), h.show_conn(conn));
+            let message =
+                format!("{} on {}: RECV seq {seq} after {previous}", h.show_channel(channel), h.show_conn(conn));
             return violation("INV-17", *at, message);
         }
         *previous = seq;

@@ -1,4 +1,5 @@
-//! INV-18 and INV-19: a RECV is repeated at most five times, a minute apart, not after its RECVACK, and until it comes.
+//! Checks INV-18 and INV-19: an unacknowledged RECV is retried once a minute, up to five times. It is never retried
+//! after its RECVACK was processed.
 
 use super::{Logs, first_read_times, violation};
 use crate::clock::SEC;
@@ -10,34 +11,38 @@ use wukong_api::limits::{RECV_RETRY_BATCH_INTERVAL, RECV_RETRY_INTERVAL, UNACKED
 
 const RETRY_INTERVAL: u64 = 60 * SEC;
 const TRANSMISSIONS_MAX: u32 = 6;
-/// All replicas know within this that a message was handed on.
+/// Maximum time until all replicas know that a message was distributed.
 const DISTRIBUTED_SYNC_TIMEOUT: u64 = 60 * SEC;
 
+/// The transmissions of one message to one connection.
 #[derive(Default)]
 struct RecvState {
     transmissions: u32,
     first_at: u64,
     intent: u32,
     last_at: u64,
+    /// Time at which the server read the first RECVACK.
     acked: Option<u64>,
-    /// A SEND that came behind its RECVACK was answered.
+    /// Time of the SENDACK for a SEND that followed the RECVACK, which proves that the RECVACK was processed.
     ack_processed_at: Option<u64>,
-    /// The connection had room to keep it, even if it had acknowledged nothing (semantics 5.7.4).
+    /// Whether the message fit in the connection's retry buffer, even if the client acknowledged nothing (semantics
+    /// 5.7.4).
     is_retained: bool,
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let fault_windows = FaultWindows::new(h);
     let slack = SEC + h.pause_max;
-    // Where users may send little, what they acknowledge waits behind their SENDs: only the answer to a later one says that it was read.
+    // With reduced rate limits, a RECVACK waits behind the client's SENDs. Only the SENDACK for a later SEND proves
+    // that it was processed.
     let rate_limited = h.rate_limits != UserLimits::default();
-    // What waits for a client that does not read is repeated by the clock, not by the write.
+    // Retries follow a timer, not the actual writes, so the intervals can be shorter for a client that stops reading.
     let frozen = super::conn_lifetimes(h).frozen;
     let mut recvs: BTreeMap<(u32, i64), RecvState> = BTreeMap::new();
     let first_read_at = first_read_times(h);
     let mut checked = 0;
     let mut retained: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
-    // The RECVACKs of a link since its last SEND, and those that came just before a SEND.
+    // The RECVACKs of each connection since its last SEND, and the RECVACKs that directly preceded each SEND.
     let mut acks_since_send: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
     let mut acks_before_send: BTreeMap<(u32, u32), Vec<i64>> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -70,7 +75,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     state.is_retained = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
                 }
                 let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_conn(conn));
-                // A push whose acceptance was lost with a link or a leader is made again, whatever the connection has had.
+                // If a push ack was lost with a link or a leader, the push is repeated regardless of what the
+                // connection has already received.
                 if dup
                     && fault_windows.is_disrupted(
                         first_read_at[intent as usize].min(state.first_at),
@@ -81,7 +87,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     continue;
                 }
                 if state.transmissions > TRANSMISSIONS_MAX {
-                    return violation("INV-18", *at, format!("{}: transmission {}", name(), state.transmissions));
+                    return violation("INV-18", *at, format!("{}: sent {} times", name(), state.transmissions));
                 }
                 let early =
                     state.transmissions > 1 && at + slack < state.last_at + RETRY_INTERVAL && !frozen[conn as usize];
@@ -89,12 +95,12 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return violation(
                         "INV-18",
                         *at,
-                        format!("{}: repeated after {} ms", name(), (at - state.last_at) / 1_000_000),
+                        format!("{}: retried after only {} ms", name(), (at - state.last_at) / 1_000_000),
                     );
                 }
                 let ack_processed_at = if rate_limited { state.ack_processed_at } else { state.acked };
                 if ack_processed_at.is_some_and(|ack_processed_at| *at > ack_processed_at + slack) {
-                    return violation("INV-18", *at, format!("{}: repeated after its RECVACK was processed", name()));
+                    return violation("INV-18", *at, format!("{}: retried after its RECVACK was processed", name()));
                 }
                 state.last_at = *at;
             }
@@ -106,13 +112,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for ((conn, id), state) in &recvs {
         let is_persistent =
             h.intents.get(state.intent as usize).is_some_and(|i| !i.flags.no_persist() && i.expire == 0);
-        // Clients that do not read hear nothing anyway.
+        // Retries are not guaranteed for a client that does not read.
         let is_reading = !frozen[*conn as usize] && !h.may_have_lagged(*conn);
         if !is_persistent || state.acked.is_some() || !is_reading || !state.is_retained {
             continue;
         }
         let until = lifetimes.ended[*conn as usize].unwrap_or(end);
-        // A connection that is on its way out hears nothing new, for up to ten seconds.
+        // A kicked connection gets no more RECVs for up to ten seconds before it is closed.
         let expected_count = |delay| {
             1 + until.saturating_sub(state.first_at + slack + 12 * SEC + delay) / RECV_RETRY_INTERVAL.as_nanos() as u64
         };
@@ -120,7 +126,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             |delay| u64::from(state.transmissions) < expected_count(delay).min(u64::from(TRANSMISSIONS_MAX));
         if has_too_few(0) && has_too_few(queueing_delay(h, *conn, state.first_at)) {
             let message = format!(
-                "message id {id}: written {} times to {} in {} s",
+                "unacked message id {id} was written only {} times to {} in {} s",
                 state.transmissions,
                 h.show_conn(*conn),
                 (until - state.first_at) / SEC
@@ -131,7 +137,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// How long a RECV that was first written then may have waited behind others of its connection, which are repeated at a pace.
+/// Returns how long the retries of a RECV, first written at `first_at`, may have waited behind other retries on the
+/// same connection.
+///
+/// The server writes retries in batches, one batch per `RECV_RETRY_BATCH_INTERVAL`.
 fn queueing_delay(h: &History, target_conn: u32, first_at: u64) -> u64 {
     let (batch_interval, retry_at) =
         (RECV_RETRY_BATCH_INTERVAL.as_nanos() as u64, first_at + RECV_RETRY_INTERVAL.as_nanos() as u64);

@@ -1,14 +1,19 @@
-//! The end of INV-18: what a process has stored or handed on before it stopped gracefully is not handed on again by the next one. The first
-//! RECV of such a message on a connection is no repetition. What a crash before had left, and that process had no time for, may be.
+//! Checks the last part of INV-18: messages that a process stored or distributed before a graceful shutdown are not
+//! redelivered by the next process.
+//!
+//! The first RECV of such a message on a connection must therefore not have the dup flag. Redelivery is allowed for
+//! messages that an earlier crash left behind, if the process in between had no time to distribute them.
 
 use super::{Logs, violation};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One node: which of its processes runs, and whether the one before it stopped with nothing left to do.
+/// The current process of a node.
 #[derive(Clone, Copy, Default)]
 struct Incarnation {
+    /// Number of earlier processes of the node.
     number: u32,
+    /// Whether the previous process shut down gracefully, with nothing left to distribute.
     after_clean_shutdown: bool,
 }
 
@@ -17,7 +22,7 @@ fn node_of(h: &History, conn: ConnIx) -> u8 {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // Which process has stored or handed on each message last.
+    // By message id: the node and incarnation that last stored or distributed the message.
     let mut last_handled_by: BTreeMap<i64, (u8, u32)> = BTreeMap::new();
     let mut written: BTreeSet<(ConnIx, i64)> = BTreeSet::new();
     let mut incarnations: BTreeMap<u8, Incarnation> = BTreeMap::new();
@@ -40,7 +45,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let incarnation = *incarnations.entry(node).or_default();
                 let is_first = written.insert((conn, id));
                 let previous = last_handled_by.insert(id, (node, incarnation.number));
-                // Another leader of the channel hands on by what it knows, whatever became of this node.
+                // Another leader of the channel may redeliver based on its own state, regardless of how this node shut
+                // down.
                 let had_no_other_leader = || {
                     h.leader_changes_of(h.slot(&h.channels[channel as usize].key.id))
                         .all(|(changed_at, other_node, _)| other_node == node || changed_at > *at)
@@ -52,7 +58,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     && previous.is_some_and(|(other_node, n)| other_node == node && n + 1 == incarnation.number)
                 {
                     let (channel, conn) = (h.show_channel(channel), h.show_conn(conn));
-                    let message = format!("{channel} seq {seq} was handed on again to {conn} after a graceful stop");
+                    let message = format!("{channel} seq {seq} was redelivered to {conn} after a graceful shutdown");
                     return violation("INV-18", *at, message);
                 }
             }
@@ -79,10 +85,10 @@ mod tests {
         let drained = (3, Event::Drained);
         assert_events_pass(check, &[(1, stored(0, 1)), (2, recv(0, 1)), drained, CRASH], 1);
         assert_events_violate(check, &[(1, stored(0, 1)), (2, recv(0, 1)), drained, CRASH, redelivery(5)], 1, "INV-18");
-        // Repeated because it was not acknowledged; stored and handed on by one process; a crash.
+        // Allowed: a retry of an unacknowledged RECV, and a message that the same process stored.
         assert_events_pass(check, &[(1, stored(0, 1)), drained, CRASH, (5, recv(0, 1)), redelivery(70)], 1);
         assert_events_pass(check, &[drained, CRASH, (5, stored(0, 1)), redelivery(6)], 1);
-        // The process in between had not come to it.
+        // Allowed: after a crash, the process in between shut down before it could distribute the message.
         assert_events_pass(check, &[(1, stored(0, 1)), (2, recv(0, 1)), CRASH, drained, CRASH, redelivery(5)], 1);
         assert_events_violate(
             check,

@@ -1,4 +1,5 @@
-//! INV-42: what one connection sends to one channel is stored in that order.
+//! Checks INV-42: the messages that one connection sends to one channel are stored in the order in which they were
+//! sent.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -12,12 +13,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for (_, event) in &h.events {
         match *event {
             Event::SendIn { intent, .. } => *send_counts.entry(intent).or_default() += 1,
-            // A leader that is cut off writes rows that it will cut, while the connection goes on.
-            // Of such a row in a deleted channel nobody knows the generation either.
+            // Ignore rows that are not in the final log. A partitioned leader writes rows that are truncated later,
+            // while the connection stays open. In a deleted channel, the generation of such a row is also unknown.
             Event::Stored { channel, seq, id, .. }
                 if (h.is_cluster() || h.deleted.contains(&channel))
                     && !is_in_log(h.generation(channel, id), seq, id) => {}
-            // Written again after a crash took it back: only where it stayed counts.
+            // A message can be written again after a crash lost its row. Only the last write counts.
             Event::Stored { intent, seq, id, .. } => {
                 stored.insert(intent, (seq, id));
             }
@@ -39,7 +40,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let previous = last.entry((conn, h.generation(channel, *id))).or_insert((0, intent));
         if *seq <= previous.0 {
             let message = format!(
-                "{}: message {} was sent before {intent} on {} and is seq {}, after {seq}",
+                "{}: message {} was sent before message {intent} on {}, but has seq {}, after seq {seq}",
                 h.show_channel(channel),
                 previous.1,
                 h.show_conn(conn),
@@ -61,7 +62,7 @@ mod tests {
     fn sends_of_one_connection_are_stored_in_order() {
         assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, stored(0, 1)), (2, stored(1, 2))], 2);
         assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, stored(1, 1)), (2, stored(0, 2))], 2, "INV-42");
-        // A repetition has no place of its own.
+        // A message that was resent is exempt from the order.
         let with_resend = [(1, send(0)), (1, send(1)), (2, stored(1, 1)), (3, send(0)), (4, stored(0, 2))];
         assert_events_pass(check, &with_resend, 2);
     }
@@ -75,7 +76,7 @@ mod tests {
         assert_violates(check, &h, &logs, "INV-42");
         h.generation_by_message.insert(7, 1);
         assert_passes(check, &h, &logs);
-        // What was acknowledged has no reason to come again.
+        // An acknowledged message must not be stored again.
         h.events.insert(3, (h.events[2].0, ack(0, 1)));
         assert_violates(check, &h, &logs, "INV-42");
     }

@@ -1,5 +1,5 @@
-//! INV-50: when nothing is wrong any more every SEND is answered with a definite reason; and between faults none runs into its
-//! deadline that nothing held up.
+//! Checks INV-50: after all faults have ended, every SEND gets a definite reason instead of SystemError. Between
+//! faults, a SEND times out only if a fault or overload delayed it.
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::{Logs, violation};
@@ -9,21 +9,23 @@ use crate::history::{Event, History, Violation};
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::config::UserLimits;
 
-/// The last fault is over for so long.
+/// Time after the last fault by which the server must have recovered.
 const RECOVERY_TIMEOUT: u64 = 30 * SEC;
-/// More than any SEND needs.
+/// Upper bound on the duration of a SEND that no fault delays.
 const SEND_DURATION_MAX: u64 = 7 * SEC;
-/// The deadline of a SEND, by a clock that may run a little fast.
+/// The SEND timeout as measured by a clock that runs slightly fast.
 pub const EARLIEST_TIMEOUT: u64 = wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64 / 1000 * 999;
 
-/// Whether a SEND reached its deadline while, for most of that time, the CPU or the scenario's reduced limit of loads
-/// in flight was saturated. Any other SystemError has another cause.
+/// Returns whether a SEND reached its deadline because of overload.
+///
+/// This requires that the CPU, or the scenario's reduced limit of loads in flight, was saturated for most of the time.
+/// Any other SystemError has another cause.
 fn timed_out_by_overload(h: &History, from: u64, to: u64) -> bool {
     to - from >= EARLIEST_TIMEOUT && (h.overloaded_within(from, to) > (to - from) / 2 || h.was_throttled(from, to))
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // Whether the process has started, where nothing ever goes wrong; else from when on nothing does.
+    // In a run without faults, checking starts when the node is ready. Otherwise it starts at `recovered_at`.
     let (mut node_ready, mut recovered_at) = (false, None);
     let mut sent: BTreeMap<_, (u64, bool, VecDeque<u64>)> = BTreeMap::new();
     let fault_windows = FaultWindows::new(h);
@@ -42,10 +44,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::AckOut { conn, intent, reason, .. } => {
                 let (sent_at, node_ready, pending) = sent.entry((conn, intent)).or_default();
                 let (sent_at, node_ready) = (*sent_at, *node_ready);
-                // Of several on one connection the first one runs into its deadline first.
+                // If a connection sent the intent several times, the oldest SEND times out first.
                 let first = pending.pop_front().unwrap_or(*at);
                 let after_recovery = recovered_at.is_some_and(|c| sent_at >= c);
-                // The deadline counts from the decoding, which for a connection that is held back is later than the reading.
+                // The timeout starts when the SEND is decoded. Under backpressure, that is later than when it was read.
                 let timed_out =
                     reason == 15 && (EARLIEST_TIMEOUT..EARLIEST_TIMEOUT + 50 * MS).contains(&(at - sent_at));
                 let unexplained_timeout = timed_out
@@ -65,8 +67,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
                 checked += 1;
                 if reason == 15 {
-                    let message =
-                        format!("message {intent} on {}: SystemError, and nothing is wrong", h.show_conn(conn));
+                    let message = format!("message {intent} on {} got SystemError without a fault", h.show_conn(conn));
                     return violation("INV-50", *at, message);
                 }
             }
@@ -107,7 +108,7 @@ mod tests {
         let mut fault_free = history(&[(1, Event::Ready), (1, send(0)), (2, ack_with(15))]);
         fault_free.fault_free = true;
         assert_violates(check, &fault_free, &[], "INV-50");
-        // A processor that has too much to do excuses a deadline that passed, if it had so for most of the time, and nothing else.
+        // CPU overload excuses only a missed deadline, and only if it lasted for most of the time.
         let mut slow = history(&[(1, Event::Ready), (1, send(0)), (11, ack_with(15))]);
         slow.fault_free = true;
         assert_violates(check, &slow, &[], "INV-50");
@@ -117,7 +118,7 @@ mod tests {
         assert_eq!((check(&slow, &[]), slow.overloaded.len()), (Ok(0), 1));
         fault_free.overloaded = slow.overloaded;
         assert_violates(check, &fault_free, &[], "INV-50");
-        // One shard may serve before another one does.
+        // One shard may accept SENDs before another shard is ready.
         let mut early = history(&[(1, send(0)), (2, Event::Ready), (3, ack_with(15))]);
         early.fault_free = true;
         assert_eq!(check(&early, &[]), Ok(0));

@@ -1,5 +1,8 @@
-//! INV-6, INV-13, INV-46: a refusal is earned and names a reason that some state of the back end's changes explains; nobody speaks whom
-//! an answered change has silenced; what was refused is not stored.
+//! Checks that the result of every send matches the permissions that the backend has set:
+//!
+//! - INV-13: the reason for a rejection applies in some possible state, and a rejected message is not stored.
+//! - INV-46: a send fails if a completed API call has removed the sender's permission.
+//! - INV-6: a stored message was allowed in at least one of its attempts.
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::{Logs, ObservedSend, observed_sends, violation};
@@ -46,31 +49,35 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         return violation(
             invariant,
             send.to,
-            format!("{}: answered {reason}, possible {:?}", describe(h, send), possible.reasons),
+            format!("{}: got {reason}, expected one of {:?}", describe(h, send), possible.reasons),
         );
     }
     for send in &sends {
-        // Of two SENDs of one intent the second may find that the message in its way came to nothing, or no longer be allowed.
+        // Check only intents that were sent once. Two SENDs of an intent can have different results: a conflicting
+        // message may have failed, or the permission may have been removed.
         let refused = send.reason.is_some_and(|r| r != 1) && send_counts.get(&send.intent) == Some(&1);
         let transient = send.reason.is_some_and(|r| matches!(ReasonCode(r), ReasonCode::SYSTEM_ERROR));
         if refused && !transient && stored.contains(&send.intent) {
             return violation(
                 "INV-13",
                 send.to,
-                format!("{}: refused with {:?}, and stored", describe(h, send), send.reason),
+                format!("{}: rejected with {:?}, but stored", describe(h, send), send.reason),
             );
         }
         if stored.contains(&send.intent)
             && allowed.get(&send.intent) == Some(&false)
             && !is_allowed_after_response(h, send)
         {
-            return violation("INV-6", send.to, format!("{}: stored, and never allowed", describe(h, send)));
+            return violation("INV-6", send.to, format!("{}: stored, but never allowed", describe(h, send)));
         }
     }
     Ok(checked)
 }
 
-/// A SystemError for a link that ended leaves the outcome open (semantics 4.10.5): the SEND may be judged until it is first written.
+/// Returns whether a SEND that got an early SystemError may have been authorized after that response.
+///
+/// If a link goes down, the outcome is unknown (semantics 4.10.5). The SEND may then be authorized at any time until
+/// its row is first written.
 fn is_allowed_after_response(h: &History, send: &ObservedSend) -> bool {
     let written = || h.events.iter().find(|(_, e)| matches!(e, Event::Stored { intent, .. } if *intent == send.intent));
     let early = h.is_cluster() && send.to - send.from < super::send_progress::EARLIEST_TIMEOUT;
@@ -84,10 +91,10 @@ fn is_allowed_after_response(h: &History, send: &ObservedSend) -> bool {
 fn describe(h: &History, send: &ObservedSend) -> String {
     let i = &h.intents[send.intent as usize];
     let channel = i.channel.map_or_else(|| "no channel".into(), |c| h.show_channel(c));
-    let source = send.conn.map_or_else(|| "by the API".into(), |conn| format!("on {}", h.show_conn(conn)));
+    let source = send.conn.map_or_else(|| "through the API".into(), |conn| format!("on {}", h.show_conn(conn)));
     let to_secs = |at: u64| at as f64 / 1e9;
     format!(
-        "message {} of {} to {channel} {source} ({:?}), judged between {:.6} and {:.6} s",
+        "message {} from {} to {channel} {source} (defect: {:?}), handled between {:.6} and {:.6} s",
         send.intent,
         h.users[i.from as usize],
         i.defect,
@@ -129,14 +136,14 @@ mod tests {
         let logs = vec![Vec::new(), log(1).remove(0)];
         assert_passes(check, &with_removal(2, 3, refused(3)), &[]);
         assert_violates(check, &with_removal(2, 3, ack(0, 1)), &logs, "INV-46");
-        // Both at once: either answer.
+        // The removal overlaps the SEND, so both results are valid.
         assert_passes(check, &with_removal(4, 7, ack(0, 1)), &logs);
         assert_passes(check, &with_removal(4, 7, refused(3)), &[]);
-        // Not yet.
+        // The removal starts after the SEND was rejected.
         assert_violates(check, &with_removal(8, 9, refused(3)), &[], "INV-13");
-        // The wrong reason.
+        // The rejection has the wrong reason.
         assert_violates(check, &with_removal(2, 3, refused(13)), &[], "INV-13");
-        // Unanswered, and stored all the same.
+        // The SEND gets no response, but is stored although it was never allowed.
         let h = with_removal(2, 3, Event::RecoveryStarted);
         assert_violates(check, &h, &logs, "INV-6");
     }

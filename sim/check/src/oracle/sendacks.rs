@@ -1,4 +1,5 @@
-//! INV-7 and INV-8: one SENDACK per SEND within ten seconds, and in seq order per channel on one connection.
+//! Checks INV-7 and INV-8: every SEND gets exactly one SENDACK within ten seconds. On one connection, the successful
+//! SENDACKs for a channel have increasing seqs.
 
 use super::{Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;
@@ -8,21 +9,24 @@ use wukong_api::config::UserLimits;
 use wukong_api::limits::{PENDING_ACK_BYTES_MAX, RATE_LIMIT_PAUSE_MAX};
 
 const ACK_TIMEOUT: u64 = 10 * SEC;
-/// The ten seconds run from the decoding of a SEND, which nobody outside sees: a shard that is pressed reads less. With
-/// no more than this unanswered in all, it has no reason to, unless users may send little, or a connection has as many bytes
-/// unanswered as it may.
+/// Maximum number of pending SENDs, across all connections, at which `ACK_TIMEOUT` applies.
+///
+/// The timeout starts when the server decodes a SEND. The oracle cannot observe that moment, and an overloaded shard
+/// delays it. Up to this load, only reduced rate limits or a connection's limit on pending bytes can delay decoding.
 const LIGHT_LOAD_PENDING_MAX: usize = 200;
-/// Under pressure an answer may be as late as this.
+/// SENDACK timeout if backpressure may have delayed the decoding of the SEND.
 const OVERLOAD_ACK_TIMEOUT: u64 = 60 * SEC;
 
-/// SENDs on their way: those of an intent on a connection, each with the time by which it must be answered.
+/// Tracks the SENDs that wait for a SENDACK.
 #[derive(Default)]
 struct PendingAcks {
+    /// By connection and intent: the deadline of each SEND, and the number of SENDACKs so far.
     deadlines: BTreeMap<(u32, u32), (Vec<u64>, usize)>,
-    /// Unanswered per connection, and in all.
+    /// Number of pending SENDs per connection.
     unacked: BTreeMap<u32, usize>,
+    /// Number of pending SENDs on all open connections.
     total: usize,
-    /// Their bytes per connection.
+    /// Payload bytes of the pending SENDs per connection.
     bytes: BTreeMap<u32, usize>,
 }
 
@@ -31,7 +35,7 @@ impl PendingAcks {
         let unacked = self.unacked.entry(conn).or_default();
         *unacked += 1;
         self.total += 1;
-        // Of somebody beyond their limits one SEND passes at least in each pause.
+        // A user who is over the rate limit gets at least one SEND through per `RATE_LIMIT_PAUSE_MAX`.
         let rate_limit_delay = if rate_limited { *unacked as u64 * RATE_LIMIT_PAUSE_MAX.as_nanos() as u64 } else { 0 };
         let full = self.bytes.get(&conn).is_some_and(|bytes| *bytes >= PENDING_ACK_BYTES_MAX);
         let timeout = rate_limit_delay
@@ -43,7 +47,7 @@ impl PendingAcks {
         self.deadlines.entry((conn, intent)).or_default().0.push(from + timeout + slack);
     }
 
-    /// When the answer was due; none when nothing was asked.
+    /// Records a SENDACK and returns its deadline, or `None` if no SEND was waiting for it.
     fn on_ack(&mut self, conn: u32, intent: u32) -> Option<u64> {
         if let Some(n) = self.unacked.get_mut(&conn).filter(|n| **n > 0) {
             *n -= 1;
@@ -65,7 +69,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = 2 * SEC + h.pause_max;
     let rate_limited = h.rate_limits != UserLimits::default();
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    // Encrypted, a payload is a third longer.
+    // An encrypted payload is a third longer.
     let size = |intent: u32| h.intents[intent as usize].bytes as usize * 4 / 3;
     let mut pending = PendingAcks::default();
     let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();
@@ -85,13 +89,12 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 checked += 1;
                 pending.bytes.entry(conn).and_modify(|bytes| *bytes = bytes.saturating_sub(size(intent)));
                 let Some(deadline) = pending.on_ack(conn, intent) else {
-                    let message = format!("intent {intent} on {}: more SENDACKs than SENDs", h.show_conn(conn));
+                    let message = format!("message {intent} on {}: more SENDACKs than SENDs", h.show_conn(conn));
                     return violation("INV-7", *at, message);
                 };
                 if *at > deadline && !lifetimes.frozen[conn as usize] {
                     let late_secs = (at - deadline) / SEC;
-                    let message =
-                        format!("intent {intent} on {}: answered {late_secs} s after it was due", h.show_conn(conn));
+                    let message = format!("message {intent} on {}: SENDACK was {late_secs} s late", h.show_conn(conn));
                     return violation("INV-7", *at, message);
                 }
                 let i = &h.intents[intent as usize];
@@ -117,7 +120,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             && is_open_at(&lifetimes, *conn, deadline)
             && !lifetimes.frozen[*conn as usize]
         {
-            let message = format!("intent {intent} on {}: never answered", h.show_conn(*conn));
+            let message = format!("message {intent} on {}: no SENDACK", h.show_conn(*conn));
             return violation("INV-7", deadline, message);
         }
     }
@@ -152,7 +155,7 @@ mod tests {
     fn sendacks_follow_log_order() {
         assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, ack(0, 1)), (2, ack(1, 2))], 2);
         assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, ack(1, 2)), (2, ack(0, 1))], 2, "INV-8");
-        // A repetition is answered from memory or disk, whenever it comes.
+        // A resend is acknowledged from memory or disk, so its SENDACK may be out of order.
         assert_events_pass(
             check,
             &[(1, send(0)), (1, send(1)), (2, send(0)), (2, ack(1, 2)), (2, ack(0, 1)), (2, ack(0, 1))],

@@ -1,5 +1,7 @@
-//! The end of INV-14: a connection is closed for being slow only when its client does not read what it has, and as much waited for it as
-//! that takes; and who is to sync because they missed too much is not told DISCONNECT, which SDKs take for a kick.
+//! Checks the last part of INV-14: a connection is closed as slow only if its client is not reading and its output
+//! buffer has exceeded the limit.
+//!
+//! A lagging client that is closed so that it syncs gets no DISCONNECT, because SDKs treat a DISCONNECT as a kick.
 
 use super::{Logs, violation};
 use crate::clock::{MS, SEC};
@@ -10,18 +12,22 @@ use wukong_api::error::CloseReason;
 use wukong_api::limits::{CATCH_UP_PAGE, OUTBOUND_BYTES_MAX};
 use wukong_api::page_sizes::PageSizes;
 
-/// A client that reads again has this long to catch up with what it had missed.
+/// Time that a client has to catch up on missed messages after it resumes reading.
 const CATCH_UP_TIMEOUT: u64 = 5 * SEC;
 
-/// So long a write takes to leave for a client that reads.
+/// Maximum time that a write stays in the output buffer if the client is reading.
 const WRITE_DELAY_MAX: u64 = MS;
 
-/// Where mail takes so long, a connection catches up by less than a busy group is sent: one page for each way there and back.
+/// Shard message latency at which catching up can be slower than the traffic of a busy group. A connection catches up
+/// by one page per round trip.
 const SLOW_SHARD_MSG_LATENCY: u64 = 10 * MS;
 
-/// Whether the nodes are that slow, and the connection was given page after page to the end: four in its last second.
+/// Returns whether slow shard messages explain why `conn` did not catch up.
+///
+/// This requires a cluster with a high shard message latency, and that the connection got at least four catch-up pages
+/// in the last second before it was closed.
 fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed: u64) -> bool {
-    // The RECVs that it was written at one instant: those of a turn.
+    // `written` counts the connection's RECVs at the time `turn`, which all belong to one turn of the shard.
     let (mut turn, mut written, mut caught_up) = (0, 0, 0);
     for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed && closed <= at + SEC) {
         match *event {
@@ -40,7 +46,7 @@ fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed: u64) -> bool {
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let fault_windows = FaultWindows::new(h);
     let mut disconnected = BTreeSet::new();
-    // Until when a client is excused because it does not read, or did not.
+    // By connection: the time until which a close is justified, because the client is or was not reading.
     let mut excused_until: BTreeMap<ConnIx, u64> = BTreeMap::new();
     let mut checked = 0;
     let small_limits = h.output_buffer_limits.1 < OUTBOUND_BYTES_MAX as u64;
@@ -54,7 +60,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 excused_until.insert(conn, if on { u64::MAX } else { at + CATCH_UP_TIMEOUT + h.pause_max });
                 continue;
             }
-            // Its client is gone, and the server has not heard of it.
+            // The client is gone, but the server has not noticed yet.
             Event::ConnBroken { conn } => {
                 excused_until.insert(conn, u64::MAX);
                 continue;
@@ -65,10 +71,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return violation(
                         "INV-14",
                         *at,
-                        format!("{} was given up, and takes it for a kick", h.show_conn(conn)),
+                        format!("lagging {} got a DISCONNECT, which looks like a kick", h.show_conn(conn)),
                     );
                 }
-                // What it missed may lie at a node that cannot be reached.
+                // The missed messages may be on an unreachable node.
                 if fault_windows.is_disrupted(at.saturating_sub(CATCH_UP_TIMEOUT), *at) {
                     continue;
                 }
@@ -77,12 +83,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => continue,
         };
         checked += 1;
-        // By two or three messages at a time a client that reads may fall behind for good.
+        // With pages of only two or three messages, even a client that reads may never catch up.
         if h.page_sizes != PageSizes::default() {
             continue;
         }
-        // Such small limits are less than the answers to what a client may say at once: it has read them, and the shard has not looked yet at
-        // what says so. Messages are a small part of them: those that left before the user's shard had heard that the connection lags.
+        // A reduced limit can be smaller than the responses to one burst of requests. The client has read them, but the
+        // shard has not processed that notification yet. Pushes must be only a small part of the buffer: those sent
+        // before the user's shard learned that the connection lags.
         let ConnInfo { buffered_since, peak_buffered, buffered_push_bytes, .. } = h.conns[conn as usize];
         let is_burst = *at <= buffered_since + WRITE_DELAY_MAX && 4 * buffered_push_bytes <= h.output_buffer_limits.1;
         let filled_by_responses = small_limits && threshold == h.output_buffer_limits.1 && is_burst;
@@ -90,16 +97,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         if !filled_by_responses && excused_until.get(&conn).is_none_or(|until| *until < *at) && !catch_up_too_slow() {
             let since = excused_until.get(&conn).map_or_else(String::new, |until| {
                 let resumed_at = until.saturating_sub(CATCH_UP_TIMEOUT + h.pause_max);
-                format!(", again since {} ms", at.saturating_sub(resumed_at) / MS)
+                format!(" (resumed {} ms ago)", at.saturating_sub(resumed_at) / MS)
             });
             let message = format!(
-                "closed as slow, and reads{since}; at most {peak_buffered} bytes waited, {buffered_push_bytes} of them messages"
+                "closed as slow while reading{since}; peak {peak_buffered} bytes, {buffered_push_bytes} in pushes"
             );
             return violation("INV-14", *at, format!("{} was {message}", h.show_conn(conn)));
         }
         if peak_buffered <= threshold {
             let message =
-                format!("{} was closed as slow: {peak_buffered} bytes waited, {threshold} may", h.show_conn(conn));
+                format!("{} was closed as slow at {peak_buffered} bytes; limit is {threshold}", h.show_conn(conn));
             return violation("INV-14", *at, message);
         }
     }
@@ -134,7 +141,7 @@ mod tests {
         assert_passes(check, &burst, &log(0));
         burst.conns[1].buffered_push_bytes = 21;
         assert_violates(check, &burst, &log(0), "INV-14");
-        // Somebody who reads, or has been reading again for a while.
+        // A client that is reading, or that resumed reading long enough ago, must not be closed.
         assert_violates(check, &history_with(81, &[slow]), &log(0), "INV-14");
         assert_passes(check, &history_with(81, &[frozen(1, true), frozen(2, false), slow]), &log(0));
         let late = close(9, CloseReason::SlowReader);
@@ -149,14 +156,15 @@ mod tests {
                 ((10, 80), 11, nodes, latency_max);
             check(&h, &log(0)).is_ok()
         };
-        // So many RECVs for the connection, and a shard that has taken so many messages from pages.
+        // One turn with `written` RECVs for the connection, in which `shard` took `messages` messages from catch-up
+        // pages.
         let turn = |at, written, shard, messages| {
             [vec![(at, recv(0, 1)); written], vec![(at, Event::CaughtUp { shard, messages })]].concat()
         };
         let pages = turn(3, 256, 0, 256);
         assert!(is_excused(3, SLOW_SHARD_MSG_LATENCY, &pages));
         assert!(!is_excused(1, SLOW_SHARD_MSG_LATENCY, &pages) && !is_excused(3, MS, &pages));
-        // Pushes, pages for others, pages at another shard, and pages of long ago.
+        // These do not count: ordinary pushes, pages for other connections, pages on another shard, and old pages.
         for few in [turn(3, 256, 0, 255), turn(3, 255, 0, 256), turn(3, 256, 1, 256), turn(1, 256, 0, 256)] {
             assert!(!is_excused(3, SLOW_SHARD_MSG_LATENCY, &few));
         }

@@ -1,7 +1,9 @@
-//! INV-48: events of a message are numbered without gaps, each is applied once, a lane that is over stays as it is, and the text of a
-//! lane is what its accepted deltas add up to. EVENTs are for who takes part in the channel (INV-13).
+//! Checks INV-48: the events of a message are numbered without gaps, and each is applied once. A lane that has ended
+//! never changes, and the text of a lane is the result of its accepted deltas. Also checks that EVENT frames go only to
+//! the message's recipients (reported as INV-13).
 //!
-//! Texts are made of tokens (`client/stream.rs`): `[n]` of a delta, `(n)` of a snapshot, which takes the place of all before it.
+//! The simulated texts consist of tokens that identify their events (`sim/src/world/client/stream.rs`). A delta appends
+//! `[n]`. A snapshot replaces all earlier text with `(n)`.
 
 use super::{Logs, is_recipient, violation};
 use crate::history::{Call, Event, History, Violation};
@@ -14,23 +16,26 @@ use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
 const INVARIANT: &str = "INV-48";
-/// Text that nobody adds to is kept so long; a little less, because nobody knows when it arrived.
+/// Time for which the server certainly keeps the text of an idle lane. This is slightly less than the idle timeout,
+/// because the exact arrival time of the text is unknown.
 const TEXT_RETENTION: u64 = wukong_api::limits::STREAM_IDLE_TIMEOUT.as_nanos() as u64 * 9 / 10;
 
-/// All attempts to append one event.
+/// One event, with the combined results of all attempts to append it.
 #[derive(Debug)]
 struct AppendedEvent<'a> {
     event: &'a EventRequest,
     lane: Text,
-    /// The call that its tokens name.
+    /// The number in the event's text token, which is the index of the call that first sent the event.
     token: usize,
+    /// Time at which the first attempt started.
     started: u64,
-    /// When it was first accepted.
+    /// Time of the first successful response. `None` if there was none.
     accepted: Option<u64>,
-    /// When the last attempt was over; never, if nobody knows what became of one.
+    /// Time at which the last attempt ended. `u64::MAX` if the outcome of an attempt is unknown.
     finished_at: u64,
+    /// Whether the outcome of at least one attempt is unknown.
     unknown: bool,
-    /// Seq and status as answered, and when that call began and ended.
+    /// Successful responses, as `(event seq, lane status, start of the call, end of the call)`.
     responses: Vec<(u64, LaneStatus, u64, u64)>,
 }
 
@@ -43,17 +48,18 @@ impl AppendedEvent<'_> {
         self.has_type("stream.delta")
     }
 
-    /// It brings a text of its own, which takes the place of what was there.
+    /// Returns whether the event carries a full text that replaces the text of its lane.
     fn is_snapshot(&self) -> bool {
         self.has_type("stream.snapshot") || self.event.payload.starts_with(b"{\"snapshot\"")
     }
 
-    /// It may have been applied.
+    /// Returns whether the event was accepted or has an unknown outcome.
     fn may_be_applied(&self) -> bool {
         self.accepted.is_some() || self.unknown
     }
 }
 
+/// The events of one message.
 type EventLog<'a> = Vec<AppendedEvent<'a>>;
 
 fn lane_of(e: &EventRequest) -> Text {
@@ -64,7 +70,7 @@ fn lane_of(e: &EventRequest) -> Text {
     }
 }
 
-/// By the number of the message, which no two share.
+/// Groups the appended events by `client_msg_no`, which is unique for each simulated stream message.
 fn events_by_message(h: &History) -> BTreeMap<&Text, EventLog<'_>> {
     let mut all: BTreeMap<&Text, EventLog<'_>> = BTreeMap::new();
     for call in &h.calls {
@@ -123,16 +129,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     }
     let mut state_resets: Vec<u64> =
         h.events.iter().filter(|(_, e)| e.resets_volatile_state()).map(|(at, _)| *at).collect();
-    // Whoever leads a slot anew knows no text that its leader had in memory, also if that was itself.
+    // A new leader of a slot has none of the previous leader's in-memory text, even if it is the same node.
     state_resets.extend(h.leader_changes.iter().filter(|_| h.nodes > 1).map(|(at, ..)| *at));
-    // Nor what a leader took that had not heard of its successor yet.
+    // Text is also lost if a deposed leader accepted it before it learned of its successor.
     state_resets.extend(h.calls.iter().map(|c| c.started).filter(|at| h.cluster.unstable.overlaps(*at, *at)));
     for call in &h.calls {
         let Some(ApiResponse::Messages(page)) = &call.response else { continue };
         for record in &page.messages {
             let Some(events) = page.events.get(&record.message_id) else {
                 if record.setting.stream() && matches!(&call.request, ApiRequest::MessageSync(_)) {
-                    let detail = format!("{} is told without what became of it", record.client_msg_no);
+                    let detail = format!("stream message {} was returned without its events", record.client_msg_no);
                     return violation(INVARIANT, call.ended.unwrap_or(call.started), detail);
                 }
                 continue;
@@ -146,30 +152,32 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// One seq an event, one event a seq; whoever comes to a lane that is over is told of its end.
+/// Checks that each event other than a delta has exactly one seq, and that no two events share a seq.
+///
+/// There is one exception: an event for a lane that has ended gets the seq of the event that ended the lane.
 fn check_seqs(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violation> {
     let mut by_seq: BTreeMap<u64, (&Text, &Text)> = BTreeMap::new();
     for a in message.iter().filter(|a| !a.is_delta()) {
         for (seq, status, started, _) in &a.responses {
             let fail = |detail: &str| {
-                violation(INVARIANT, *started, format!("{msg_no}: {} of {} {detail}", a.event.event_id, a.lane))
+                violation(INVARIANT, *started, format!("{msg_no}: {} in lane {} {detail}", a.event.event_id, a.lane))
             };
             if *seq != a.responses[0].0 {
-                return fail(&format!("is event {} and event {seq}", a.responses[0].0));
+                return fail(&format!("has both seq {} and seq {seq}", a.responses[0].0));
             }
             if *seq == 0 {
-                return fail("is event 0");
+                return fail("has seq 0");
             }
             let (id, lane) = by_seq.entry(*seq).or_insert((&a.event.event_id, &a.lane));
             if **id != a.event.event_id && (**lane != a.lane || !status.is_terminal()) {
-                return fail(&format!("is event {seq}, and so is {id} of {lane}"));
+                return fail(&format!("shares seq {seq} with {id} in lane {lane}"));
             }
         }
     }
     Ok(())
 }
 
-/// What is answered after a lane was over says so, and how it ended.
+/// Checks that a lane that has ended accepts no new deltas, and that later responses report it as ended.
 fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violation> {
     let mut lane_ends: BTreeMap<&Text, (u64, LaneStatus)> = BTreeMap::new();
     let mut record_end = |lane, at: u64, status| {
@@ -182,12 +190,13 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
         message.iter().filter(|a| a.has_type("stream.finish") && a.may_be_applied()).map(|a| a.started).min();
     for a in message.iter().filter(|a| !a.is_delta()) {
         let Some(at) = a.accepted else { continue };
-        // A repetition is told of an end that came after the event.
+        // The response to a retry can report an end that came after the event, so use the time of that response.
         for (_, status, _, ended) in a.responses.iter().filter(|t| t.1.is_terminal()) {
             record_end(&a.lane, *ended, *status);
         }
         if a.has_type("stream.finish") {
-            // The first one ended what was open then; later ones change nothing, and other lanes may begin between them.
+            // The first finish event ends the lanes that are open at that time. Later finish events change nothing, and
+            // new lanes may open between them.
             let first = first_finish.unwrap_or(a.started);
             let was_open = |b: &&AppendedEvent<'_>| b.accepted.is_some_and(|t| t < first);
             message.iter().filter(was_open).for_each(|b| record_end(&b.lane, at, LaneStatus::Closed));
@@ -201,14 +210,14 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
                 return violation(
                     INVARIANT,
                     *started,
-                    format!("{msg_no}: {} is added to {}, which is over", a.event.event_id, a.lane),
+                    format!("{msg_no}: delta {} was accepted after lane {} had ended", a.event.event_id, a.lane),
                 );
             }
             if !a.is_delta() && !status.is_terminal() {
                 return violation(
                     INVARIANT,
                     *started,
-                    format!("{msg_no}: {} was {end_status:?}, and is {status:?}", a.lane),
+                    format!("{msg_no}: lane {} ended as {end_status:?}, but is later {status:?}", a.lane),
                 );
             }
         }
@@ -216,7 +225,7 @@ fn check_lane_ends(msg_no: &Text, message: &EventLog<'_>) -> Result<(), Violatio
     Ok(())
 }
 
-/// What a read shows of a message.
+/// Checks the event count and the lane texts that a read returned for one message.
 fn check_read(
     msg_no: &Text,
     message: &[AppendedEvent<'_>],
@@ -240,14 +249,18 @@ fn check_read(
         return violation(
             INVARIANT,
             at,
-            format!("{msg_no}: event {known:?} was answered, and the last one is {}", events.last_seq),
+            format!("{msg_no}: event seq {known:?} was acked, but a later read ends at {}", events.last_seq),
         );
     }
     let missing = (1..=events.last_seq).filter(|seq| !reported_seqs.contains(seq)).count();
     let finishes = message.iter().filter(|a| a.has_type("stream.finish") && a.may_be_applied()).count();
     let unknown = message.iter().filter(stored).filter(|a| a.accepted.is_none_or(|t| t > read.started)).count();
     if missing > unknown + finishes * events.lanes.len() {
-        return violation(INVARIANT, at, format!("{msg_no}: of {} events {missing} are nobody's", events.last_seq));
+        return violation(
+            INVARIANT,
+            at,
+            format!("{msg_no}: of {} event seqs, {missing} match no call", events.last_seq),
+        );
     }
     for lane in &events.lanes {
         let lane_events: Vec<&AppendedEvent<'_>> = message.iter().filter(|a| a.lane == lane.key).collect();
@@ -256,14 +269,14 @@ fn check_read(
             return violation(
                 INVARIANT,
                 at,
-                format!("{msg_no}: {} ({:?}) shows {shown}: {detail}", lane.key, lane.status),
+                format!("{msg_no}: lane {} ({:?}) has text {shown}: {detail}", lane.key, lane.status),
             );
         }
     }
     Ok(())
 }
 
-/// The tokens of a text: whether it is a snapshot, and the call.
+/// Parses a text into `(is_snapshot, token number)` pairs. Returns `None` if the text is malformed.
 fn parse_tokens(text: &str) -> Option<Vec<(bool, usize)>> {
     text.split_inclusive([']', ')'])
         .map(|token| {
@@ -273,22 +286,25 @@ fn parse_tokens(text: &str) -> Option<Vec<(bool, usize)>> {
         .collect()
 }
 
+/// Checks that the text of a lane has only the tokens of applied events, each once and in order, and that no required
+/// token is missing.
 fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_resets: &[u64]) -> Result<(), String> {
-    let shown = if lane.snapshot.is_empty() { Text::EMPTY } else { parse_text(&lane.snapshot).ok_or("no text")? };
-    let tokens = parse_tokens(&shown).ok_or("what nobody said")?;
+    let shown =
+        if lane.snapshot.is_empty() { Text::EMPTY } else { parse_text(&lane.snapshot).ok_or("not a text snapshot")? };
+    let tokens = parse_tokens(&shown).ok_or("malformed token")?;
     let mut parts: Vec<&AppendedEvent<'_>> = Vec::new();
     for (at, (snapshot, token)) in tokens.iter().enumerate() {
-        let part = events.iter().find(|a| a.token == *token).ok_or("what belongs elsewhere")?;
-        // What a read that is under way shows may be answered later.
+        let part = events.iter().find(|a| a.token == *token).ok_or("token of another lane or message")?;
+        // A read may show an event whose response comes later, so the time of acceptance is not checked.
         let is_valid = if *snapshot { part.is_snapshot() && at == 0 } else { part.is_delta() };
         if !part.may_be_applied() || !is_valid {
-            return Err(format!("{} has no place there", part.event.event_id));
+            return Err(format!("{} was rejected or is in the wrong position", part.event.event_id));
         }
         if parts.iter().any(|p| p.token == *token) {
-            return Err(format!("{} twice", part.event.event_id));
+            return Err(format!("{} appears twice", part.event.event_id));
         }
         if let Some(later) = parts.iter().find(|p| p.started > part.finished_at) {
-            return Err(format!("{} behind {}", part.event.event_id, later.event.event_id));
+            return Err(format!("{} appears after the later event {}", part.event.event_id, later.event.event_id));
         }
         parts.push(part);
     }
@@ -299,21 +315,22 @@ fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, state_res
             continue;
         }
         let at = read.ended.unwrap_or(u64::MAX);
-        // Where a lane is open, its text is in memory only, and goes with the process; or nobody added to it for long.
+        // The text of an open lane is only in memory. It is lost with the process, or after a long idle time.
         let still_in_memory =
             !state_resets.iter().any(|b| (a.started..=at).contains(b)) && at - a.started < TEXT_RETENTION;
         let must_remain = if a.is_delta() { lane.status.is_terminal() || still_in_memory } else { true };
         let replaced = first.is_some_and(|s| a.started < s.finished_at);
-        // Whoever comes to a lane that is over is told of its end, and changes nothing.
+        // An event for a lane that has ended changes nothing. Its response only reports the end.
         let late = !a.is_delta() && a.responses.first().is_some_and(|t| t.1.is_terminal());
         if must_remain && !replaced && !late {
-            return Err(format!("{} is missing, which was accepted at {accepted}", a.event.event_id));
+            return Err(format!("{} is missing although it was accepted at {accepted} ns", a.event.event_id));
         }
     }
     Ok(())
 }
 
-/// Whoever is told of an event takes part in the channel, or did while it was on its way.
+/// Checks that an EVENT frame goes only to users who were recipients of the message at some time after the call
+/// started.
 fn check_recipients(h: &History) -> Result<(), Violation> {
     for (at, event) in &h.events {
         let Event::EventOut { conn, call } = *event else { continue };
@@ -322,7 +339,7 @@ fn check_recipients(h: &History) -> Result<(), Violation> {
             return violation(
                 INVARIANT,
                 *at,
-                format!("{} is told of event {call}, which nobody sent", h.show_conn(conn)),
+                format!("{} received event {call}, which was never sent", h.show_conn(conn)),
             );
         };
         let intent = h.intents.iter().position(|i| i.msg_no == e.client_msg_no);
@@ -331,7 +348,7 @@ fn check_recipients(h: &History) -> Result<(), Violation> {
             return violation(
                 "INV-13",
                 *at,
-                format!("{} is told of {} in {}", h.show_conn(conn), e.event_id, e.channel_id),
+                format!("{} received {} in {}, but is not a recipient", h.show_conn(conn), e.event_id, e.channel_id),
             );
         }
     }
@@ -349,7 +366,8 @@ mod tests {
 
     type AppendResult = Result<(u64, LaneStatus), Refusal>;
 
-    /// Events of `m0`, one a second; the same id again is the same event.
+    /// Returns a history that appends the events to message `m0`, one after another. A repeated id is a retry of the
+    /// same event.
     fn history_with(events: &[(&str, usize, AppendResult)]) -> History {
         let mut h = history(&[]);
         for (i, (kind, id, response)) in events.iter().enumerate() {
@@ -450,7 +468,7 @@ mod tests {
             &history_with(&[closed.clone(), ("stream.delta", 1, Err(Refusal::StreamClosed)), ("note", 2, CLOSED)]),
             &[],
         );
-        // One that is repeated later is told of the end, which was not there before.
+        // A later retry of an event reports the end of the lane, although the first response did not.
         let (before, after) = (("note", 1, Ok((1, LaneStatus::Unopened))), ("note", 1, Ok((1, LaneStatus::Closed))));
         assert_passes(
             check,

@@ -1,4 +1,5 @@
-//! INV-44 of reads: whoever asks for the system accounts is told those that certainly are, and none that certainly is not.
+//! Checks INV-44 for reads: the list of system accounts includes every uid that is certainly a system account, and no
+//! uid that certainly is not.
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};
@@ -17,7 +18,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             let is_returned = returned.contains(uid);
             if (is_returned && !possible.yes) || (!is_returned && !possible.no) {
                 let message = format!(
-                    "{uid} is {}told as a system account, possible {possible:?}",
+                    "{uid} was {}listed as a system account; possible states: {possible:?}",
                     if is_returned { "" } else { "not " }
                 );
                 return violation("INV-44", at, message);

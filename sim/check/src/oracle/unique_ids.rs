@@ -1,4 +1,4 @@
-//! INV-11: no two messages share an id, across restarts and clocks that jump back.
+//! Checks INV-11: no two messages have the same id, even across restarts and clocks that jump backward.
 
 use super::{Logs, violation};
 use crate::history::{Event, History, Violation};
@@ -21,7 +21,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let first = *positions.entry(id).or_insert((channel, seq));
         if first != (channel, seq) {
             let (a, b) = (h.show_channel(first.0), h.show_channel(channel));
-            return violation("INV-11", at, format!("id {id} names {a} seq {} and {b} seq {seq}", first.1));
+            return violation("INV-11", at, format!("id {id} is used by both {a} seq {} and {b} seq {seq}", first.1));
         }
     }
     Ok(checked)

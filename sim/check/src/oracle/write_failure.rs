@@ -1,4 +1,5 @@
-//! After a failed write a shard promises nothing, and the process ends.
+//! Checks HALT: a shard that has halted after a failed disk write sends no more CONNACKs, SENDACKs or RECVs, and the
+//! process exits within two seconds of the failure.
 
 use super::{Logs, violation};
 use crate::clock::SEC;
@@ -8,12 +9,12 @@ use std::collections::BTreeMap;
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = 2 * SEC + h.pause_max;
     let mut halted: Vec<u8> = Vec::new();
-    // By node.
+    // By node: the time of the first failed write.
     let mut failed: BTreeMap<u8, u64> = BTreeMap::new();
     let mut checked = 0;
     for (at, event) in &h.events {
         if let Some(failed_at) = failed.values().find(|failed_at| *at > **failed_at + slack) {
-            return violation("HALT", *at, format!("a write failed at {failed_at} and the process still runs"));
+            return violation("HALT", *at, format!("process is still running after a write failed at {failed_at} ns"));
         }
         match *event {
             Event::WriteFailed { shard } => {
@@ -28,7 +29,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::AckOut { conn, .. } | Event::RecvOut { conn, .. } | Event::Connack { conn, .. }
                 if halted.contains(&h.conns[conn as usize].shard) =>
             {
-                return violation("HALT", *at, format!("a frame left a halted shard, to {}", h.show_conn(conn)));
+                return violation("HALT", *at, format!("halted shard wrote a frame to {}", h.show_conn(conn)));
             }
             _ => {}
         }

@@ -1,4 +1,5 @@
-//! What a seed draws for a cluster only: its slots, and worlds in which a single thing goes wrong, so that tight promises can be judged.
+//! The parts of scenario generation that apply only to clusters: the slot count, fault targets, and scenarios with a
+//! single fault.
 
 use super::fault::{Fault, FaultFields, FaultKind, Target, Trigger};
 use super::line::Nanos;
@@ -6,16 +7,16 @@ use super::{Backend, Groups, Node, Population, Run, Scenario};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
 
-/// A few slots show nearly all that 64 do, and cost less.
+/// Chooses the number of slots. A few slots find almost all bugs that 64 slots find, and are faster to simulate.
 pub(super) fn slot_count(seed: u64) -> u16 {
     let mut rng = Rng::fork(seed, "slots of a cluster", 0);
     if rng.chance(20) { 64 } else { *rng.pick(&[1, 2, 3, 3, 4, 6, 6]) }
 }
 
-/// Aims faults at the leaders of all slots, and leaves some worlds without any.
+/// Assigns a random slot to each fault that targets a leader. Also removes all faults from 10% of the scenarios.
 pub(super) fn spread_faults(s: &mut Scenario) {
     let mut rng = Rng::fork(s.seed, "spread", 0);
-    // Beats between all pairs of shards are most of what a long world costs.
+    // Heartbeats between all pairs of shards dominate the cost of a long run.
     if s.run.length.0 > 120 * SEC {
         (s.node.shards, s.node.slots) = (1, s.node.slots.min(2));
     }
@@ -27,7 +28,10 @@ pub(super) fn spread_faults(s: &mut Scenario) {
     }
 }
 
-/// In one world of five ordinary people talk on ordinary machines, while a node hangs, is cut off or is dead for long, or all restart.
+/// Generates a scenario with an ordinary workload, default latencies and exactly one fault, so that oracles can check
+/// tight time limits.
+///
+/// The fault is a long hang, isolation or crash of one node, or a rolling restart. Returns `None` for 80% of the seeds.
 pub(super) fn single_fault(base: &Scenario) -> Option<Scenario> {
     let mut rng = Rng::fork(base.seed, "directed", 0);
     if !rng.chance(200) {

@@ -1,5 +1,6 @@
-//! Where tired engineers make mistakes, and where nobody goes by chance: some worlds are led there. Each corner has a generator of its own,
-//! so that one more shifts nothing else.
+//! Steers some generated scenarios into error-prone edge cases that random generation would rarely reach.
+//!
+//! Each edge case has its own RNG stream, so adding one does not change the random choices of the others.
 
 use super::fault::{CrashSurvival, Fault, FaultFields, FaultKind, RowKind};
 use super::line::{Nanos, PageSize};
@@ -10,7 +11,8 @@ use wukong_api::limits::PENDING_ACKS_MAX;
 
 type EdgeCase = fn(&mut Rng, &mut Scenario);
 
-/// Per mille of the worlds that are led there.
+/// All edge cases as `(RNG label, probability per mille, function)`. Changing a label changes what existing seeds
+/// generate.
 const ALL: [(&str, u32, EdgeCase); 10] = [
     ("flood", 80, flood),
     ("late readers", 200, late_readers),
@@ -24,7 +26,7 @@ const ALL: [(&str, u32, EdgeCase); 10] = [
     ("one room", 500, single_group),
 ];
 
-/// Draws which corners a world visits.
+/// Applies to `s` the edge cases that `seed` selects.
 pub fn apply(seed: u64, s: &mut Scenario) {
     for (name, share, edge_case) in ALL {
         let mut rng = Rng::fork(seed, name, 0);
@@ -39,10 +41,10 @@ fn random_time(rng: &mut Rng, length: u64) -> Nanos {
     Nanos(rng.between(length / 10, length * 4 / 5) / US * US)
 }
 
-/// Somebody says more than a connection may have unanswered, while the disk stands still: so many messages, or so many bytes, and more for
-/// one channel than one append takes.
+/// Makes one client exceed the limit on pending SENDs (by count or by bytes) while the disk is stalled. The channel
+/// also gets more data than fits in one append.
 fn flood(rng: &mut Rng, s: &mut Scenario) {
-    // Nobody slows them down, and whoever reads can take it.
+    // Use the default limits, so that the sender is not throttled and recipients can keep up.
     s.node.page_size = PageSize(None);
     (s.node.rate_limit, s.node.output_buffer, s.node.shard_output_buffer) = (Size::Large, Size::Large, Size::Large);
     let at = random_time(rng, s.run.length.0);
@@ -55,7 +57,7 @@ fn flood(rng: &mut Rng, s: &mut Scenario) {
     });
 }
 
-/// Messages live for seconds, and many clients read nothing for as long.
+/// Makes messages expire within seconds while many clients stop reading for about as long.
 fn late_readers(rng: &mut Rng, s: &mut Scenario) {
     if s.node.output_buffer == Size::Large {
         return;
@@ -65,7 +67,9 @@ fn late_readers(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
-/// All talk in one group and nobody leaves. Only so does one who stops to read often miss too many messages before anything else closes them.
+/// Puts all users in one group and stops them from disconnecting.
+///
+/// Without this, a slow reader is usually closed for another reason before it has missed too many messages.
 fn single_group(_: &mut Rng, s: &mut Scenario) {
     if !super::plan::has_slow_readers(s) {
         return;
@@ -75,7 +79,8 @@ fn single_group(_: &mut Rng, s: &mut Scenario) {
     (p.users, p.group, p.idle, p.abort, p.disconnect, p.garbage) = (6, 1_000, 0, 0, 0, 0);
 }
 
-/// Back ends write to some of a group only, send by the rights of users, and close people to strangers; and much is read.
+/// Makes backends send to audiences, send with permission checks and set `whitelist_only` on users. Also increases the
+/// rate of reads.
 fn permissions(rng: &mut Rng, s: &mut Scenario) {
     for b in &mut s.backends {
         (b.audience, b.check_permissions, b.whitelist_only) =
@@ -85,13 +90,13 @@ fn permissions(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
-/// Clients go before their login is answered.
+/// Makes clients close their connection before CONNACK arrives.
 fn early_close(rng: &mut Rng, s: &mut Scenario) {
     let share = *rng.pick(&[50, 200, 500]);
     s.populations.iter_mut().for_each(|p| p.early_close = share);
 }
 
-/// Now and then one row cannot be read, and a list changes right behind it.
+/// Adds faults that make a single load fail. A member list changes immediately after each failure.
 fn load_errors(rng: &mut Rng, s: &mut Scenario) {
     for _ in 0..rng.between(1, 8) {
         let (at, rows, after) = (random_time(rng, s.run.length.0), *rng.pick(&RowKind::ALL), *rng.pick(&[0, 0, 1, 5]));
@@ -102,7 +107,8 @@ fn load_errors(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
-/// Syncs take long right after a start, so that clients repeat themselves before anything is committed; and what they repeat is there.
+/// Slows down syncs after each start, so that clients resend before the new process has committed anything. Crashes
+/// keep all writes, so the original messages are still on disk.
 fn cold_start(rng: &mut Rng, s: &mut Scenario) {
     s.node.cold_sync = Nanos(*rng.pick(&[50, 200, 700]) * MS);
     for p in &mut s.populations {
@@ -113,11 +119,12 @@ fn cold_start(rng: &mut Rng, s: &mut Scenario) {
     }
 }
 
+/// Makes one shard start later than the others.
 fn late_shard(rng: &mut Rng, s: &mut Scenario) {
     s.node.shard_delay = Nanos(if s.node.shards > 1 { rng.between(500, 6_000) * MS } else { 0 });
 }
 
-/// A shard does nothing for longer than anything may take, and then its process dies.
+/// Pauses a shard for longer than the request timeouts and then crashes its process.
 fn long_pause(rng: &mut Rng, s: &mut Scenario) {
     if s.run.length.0 < 20 * SEC {
         return;
@@ -133,8 +140,9 @@ fn long_pause(rng: &mut Rng, s: &mut Scenario) {
     });
 }
 
-/// A few people, and a back end that goes on writing the same messages for longer than their text is kept when nobody adds to it. Now and
-/// then all of them pause for as long.
+/// Uses a few users and a backend that keeps appending to the same messages for longer than the stream idle timeout.
+///
+/// In half of these scenarios, the whole workload also pauses for longer than that timeout.
 fn long_streams(rng: &mut Rng, s: &mut Scenario) {
     s.populations.truncate(1);
     s.groups.retain(|group| group.population == 0);

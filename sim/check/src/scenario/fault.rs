@@ -1,4 +1,7 @@
-//! Fault episodes: drawn or written beforehand, never rolled per event, so that a run can be shrunk.
+//! The `fault` lines of a scenario.
+//!
+//! All faults are generated or written by hand before the run starts. They are never chosen randomly per event, so a
+//! failing scenario can be shrunk by removing faults.
 
 use super::hooks::HookFaultMode;
 use super::line::{Line, Nanos, Value, lines, words};
@@ -6,114 +9,127 @@ use crate::clock::MS;
 use wukong_api::store::keys::table;
 use wukong_api::store::{Family, Query};
 
-/// What goes wrong.
+/// The kind of an injected fault. The keys that the variants mention are fields of [`FaultFields`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// The process dies, at once or after `after` more events of kind `trigger`; it starts again after `down`.
+    /// The process crashes, immediately or after `after` more events of kind `trigger`. It restarts after `down`.
     #[default]
     Crash,
-    /// Graceful stop, then start after `down`.
+    /// The process shuts down gracefully and restarts after a random delay.
     Shutdown,
-    /// No sync completes.
+    /// No disk sync completes.
     DiskStall,
-    /// Every sync takes `amount` more.
+    /// Every disk sync takes `amount` milliseconds longer.
     SlowDisk,
-    /// Writes are refused: no space.
+    /// Writes fail because the disk is full.
     DiskFull,
-    /// Syncs fail.
+    /// Disk syncs fail.
     SyncError,
-    /// Reads fail.
+    /// Disk reads fail.
     ReadError,
-    /// The calendar jumps by `amount`.
+    /// The wall clock jumps by `amount` milliseconds.
     ClockJump,
-    /// One shard (or all, `shard=255`) does nothing.
+    /// The shard `shard` stops running. `shard=255` pauses all shards of the node.
     Pause,
-    /// A share of all connections breaks.
+    /// A fraction `share` of all client connections is aborted.
     Storm,
-    /// A share of all clients stops reading.
+    /// A fraction `share` of all clients stops reading.
     Freeze,
-    /// There is little space left, and the shards are told so.
+    /// The shards are notified that disk space is low.
     LowSpace,
-    /// The next load that asks for certain `rows`, or the one `after` so many of them, cannot read them; then a list changes.
+    /// One load of the row kind `rows` fails, after `after` such loads have succeeded. A member list changes
+    /// immediately afterward.
     LoadError,
-    /// Somebody sends `after` messages of `amount` bytes at once, more than a connection may have unanswered.
+    /// One client sends `after` messages of `amount` bytes each at once, to exceed the limit on pending SENDs of a
+    /// connection.
     Flood,
-    /// Nothing passes between two nodes.
+    /// All traffic between the nodes `node` and `to` is blocked.
     Partition,
-    /// Nothing passes from the one to the other.
+    /// Traffic from `node` to `to` is blocked. The opposite direction still works.
     OneWay,
-    /// The same for class Mail alone: votes, logs and pings pass.
+    /// Shard messages from `node` to `to` are blocked. Votes, log replication and pings still pass.
     BlockShardMsgs,
-    /// Nothing passes between a node and all others.
+    /// All traffic between `node` and the other nodes is blocked.
     Isolate,
-    /// What is under way between two nodes arrives late.
+    /// Traffic between `node` and `to` is held back until the fault ends.
     Delay,
-    /// The connection of two nodes breaks, and comes back.
+    /// The link between `node` and `to` breaks and is established again.
     Reset,
-    /// Latency between nodes is `amount` times higher.
+    /// The latency between nodes is multiplied by `amount`.
     SlowNet,
-    /// Clients and back ends pause: channels settle.
+    /// Clients and backends pause, so that channels quiesce.
     Idle,
-    /// The operator deletes channel `after`, and tries again until it is done.
+    /// The operator deletes the channel with index `after` (modulo the channel count) and retries until the call
+    /// succeeds.
     DeleteChannel,
-    /// All nodes stop gracefully and start again, one after the other. The next one waits until the cluster is whole, and `duration` at least.
+    /// All nodes shut down gracefully and restart, one at a time. Each node waits for at least `duration` and until the
+    /// cluster is healthy.
     RollingRestart,
-    /// In the middle of a fan-out, when it has written `after` more RECVs, the node stands still.
+    /// The node pauses for `duration` in the middle of a fan-out, after it has written `after` more RECVs.
     Hang,
-    /// Receiver or checker `to` treats a `share` of its calls as `mode` says.
+    /// The receiver or interceptor `to` handles a fraction `share` of its calls as specified by `mode`.
     Hook,
 }
 
-/// What a crash or a hang waits for.
+/// The kind of event that a crash or a hang counts before it takes effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trigger {
+    /// Any output of a shard.
     #[default]
     Outputs,
+    /// Writes that a shard submits to storage.
     Persists,
+    /// Completed disk syncs.
     Syncs,
+    /// SENDACK frames written to clients.
     Acks,
+    /// RECV frames written to clients.
     Recvs,
+    /// RECV frames of group channels.
     GroupRecvs,
+    /// Messages sent to another shard.
     ShardMsgs,
 }
 
-/// What a crash leaves of what was not synced.
+/// Selects which writes survive a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CrashSurvival {
-    /// Only what was synced: the power failed.
+    /// Only synced writes survive, as after a power loss.
     #[default]
     Synced,
-    /// Everything written: the process was killed.
+    /// All writes survive, as after the process is killed.
     All,
-    /// A prefix of random length.
+    /// Synced writes and a random prefix of the unsynced writes survive.
     Prefix,
 }
 
-/// Which rows cannot be read.
+/// The kind of rows that a `load-error` fault makes unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKind {
     /// The record of a channel or a user.
     Record,
-    /// Who is on a channel's lists.
+    /// The member, deny and allow lists of a channel.
     Members,
     /// The token of a device.
     Device,
-    /// What a user is in, and has taken.
+    /// A user's memberships, command cursors and unacknowledged commands.
     User,
-    /// Where a channel is, and whether its participants see it.
+    /// A channel's replica assignment and metadata, which records whether its participants have membership rows.
     Assignment,
-    /// Events of messages.
+    /// Stream events of messages.
     Events,
-    /// What a slot owes to others, and lists that go.
+    /// A slot's outbox entries and obsolete lists.
     Outbox,
-    /// A channel's head row.
+    /// A channel's head row and dirty marker.
     Head,
+    /// Log entries and epoch markers.
     Log,
-    /// Keys of messages.
+    /// The deduplication index of messages.
     Dedup,
 }
 
 impl RowKind {
+    /// All row kinds.
     pub const ALL: [Self; 10] = [
         Self::Record,
         Self::Members,
@@ -127,7 +143,7 @@ impl RowKind {
         Self::Dedup,
     ];
 
-    /// What a query asks for.
+    /// Returns the kind of rows that `query` reads, or `None` if load errors do not apply to its table.
     #[must_use]
     pub fn from_query(query: &Query) -> Option<Self> {
         let (Query::Get { family, key } | Query::Range { family, from: key, .. }) = query;
@@ -147,13 +163,14 @@ impl RowKind {
     }
 }
 
-/// Which nodes a fault means.
+/// The nodes that a fault applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Counted from 0.
+    /// The node with this zero-based index, modulo the node count.
     Node(u8),
+    /// All nodes.
     All,
-    /// Whoever serves the slot when it begins.
+    /// The node that leads the slot `slot` when the fault starts.
     Leader,
 }
 
@@ -164,7 +181,7 @@ impl Value for Target {
             "leader" => Ok(Self::Leader),
             _ => u8::parse(word)
                 .map(Self::Node)
-                .map_err(|_| format!("`{word}` is no number of a node, `all` or `leader`")),
+                .map_err(|_| format!("invalid node `{word}`; expected a node index, `all` or `leader`")),
         }
     }
 
@@ -228,7 +245,7 @@ words! {
 }
 
 impl FaultKind {
-    /// What may happen to a node alone.
+    /// The kinds that the generator chooses from for every scenario, including standalone ones.
     pub const STANDALONE: [Self; 12] = [
         Self::Crash,
         Self::Shutdown,
@@ -244,7 +261,7 @@ impl FaultKind {
         Self::LowSpace,
     ];
 
-    /// What may happen between nodes, with one of which it begins.
+    /// The additional kinds that the generator chooses from for a cluster.
     pub const CLUSTER: [Self; 8] = [
         Self::Partition,
         Self::OneWay,
@@ -256,7 +273,7 @@ impl FaultKind {
         Self::BlockShardMsgs,
     ];
 
-    /// Something has to be undone when it is over.
+    /// Returns whether the simulator must revert the fault explicitly when its duration ends.
     #[must_use]
     pub const fn needs_undo(self) -> bool {
         matches!(
@@ -274,45 +291,62 @@ impl FaultKind {
 }
 
 lines! {
-    /// One episode.
+    /// The keys of a `fault` line. Each [`FaultKind`] uses only some of them.
     FaultFields "fault" {
+        /// Start time of the fault, as a duration since the start of the run.
         at: Nanos = Nanos(0),
+        /// The affected nodes: a zero-based node index, `all` or `leader`.
         node: Target = Target::Node(0),
-        /// Of `node=leader`: the slot.
+        /// The slot whose leader is affected if `node=leader`.
         slot: u16 = 0,
-        /// The node at the other end of a connection, or a receiver.
+        /// Index of the node at the other end of the link. In a `hook` fault, the ID of the receiver.
         to: u8 = 1,
-        /// How long it lasts.
+        /// Duration of the fault.
         duration: Nanos = Nanos(0),
+        /// A count: the events to wait for (`crash`, `hang`), the loads to skip (`load-error`), the messages to send
+        /// (`flood`), or the channel index (`delete-channel`).
         after: u32 = 0,
+        /// The kind of event that `after` counts in a `crash` or a `hang`.
         trigger: Trigger = Trigger::Outputs,
+        /// The writes that survive a `crash`.
         keep: CrashSurvival = CrashSurvival::Synced,
+        /// Duration from a `crash` until the process restarts.
         down: Nanos = Nanos(200 * MS),
-        /// Milliseconds, signed.
+        /// A magnitude: milliseconds (`slow-disk`, and signed for `clock-jump`), bytes per message (`flood`), or a
+        /// latency factor (`slow-net`).
         amount: i64 = 0,
+        /// Index of the shard that a `pause` affects. 255 means all shards.
         shard: u8 = 255,
-        /// Per mille.
+        /// Fraction of the connections (`storm`, `freeze`) or calls (`hook`) that is affected, per mille.
         share: u32 = 1000,
+        /// The kind of rows that a `load-error` affects.
         rows: RowKind = RowKind::Record,
+        /// The behavior of the receiver during a `hook` fault.
         mode: HookFaultMode = HookFaultMode::Down,
     }
 }
 
-/// One episode of one kind.
+/// One injected fault, written as `fault KIND key=value ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fault {
+    /// The kind of the fault.
     pub kind: FaultKind,
+    /// The start time, the target and the other parameters.
     pub fields: FaultFields,
 }
 
 impl Fault {
+    /// Parses the words that follow `fault` on a scenario line.
+    ///
     /// # Errors
-    /// What is wrong with the words.
+    ///
+    /// Returns a message if the kind is missing or unknown, or if a `key=value` pair is invalid.
     pub fn parse(words: &[&str]) -> Result<Self, String> {
-        let (kind, rest) = words.split_first().ok_or("fault: which one?")?;
+        let (kind, rest) = words.split_first().ok_or("fault: missing kind; expected `fault KIND key=value ...`")?;
         Ok(Self { kind: FaultKind::parse(kind)?, fields: super::line::parse_fields(rest)? })
     }
 
+    /// Formats the fault as a scenario line.
     #[must_use]
     pub fn line(&self) -> String {
         self.fields.line().replacen("fault", &format!("fault {}", self.kind.show()), 1)

@@ -1,4 +1,6 @@
-//! Who is told and asked in a world, and what goes wrong with them. Without these lines nobody is.
+//! The `hooks`, `feed` and `interceptor` lines of a scenario, and the generator for them and for hook faults.
+//!
+//! A scenario without these lines runs without hooks.
 
 use super::Scenario;
 use super::fault::{Fault, FaultFields, FaultKind};
@@ -10,25 +12,25 @@ use wukong_api::config::{self, ChannelTypes, FeedConfig, HookConfig};
 use wukong_api::ids::{FeedKind, Receiver};
 use wukong_proto::Text;
 
-/// Per mille of the drawn worlds that have hooks.
+/// Fraction of the generated scenarios that have hooks, per mille.
 const HOOKS_PER_MILLE: u32 = 333;
 
-/// What a receiver does with a call during a `fault hook`.
+/// The behavior of a receiver during a `hook` fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookFaultMode {
-    /// Nobody looks at it, and the shell says so.
+    /// The receiver is unreachable, and the runtime reports it as unavailable.
     Down,
-    /// It answers with an error.
+    /// The receiver responds with an error.
     Error,
-    /// It takes most of the time that it has.
+    /// The receiver responds after 50% to 100% of the timeout.
     Slow,
-    /// It does what is asked, and answers when the time is over.
+    /// The receiver processes the call but responds after the timeout.
     Late,
-    /// It does what is asked, and forgets to answer.
+    /// The receiver processes the call but never responds.
     NoResponse,
-    /// It neither does anything nor answers.
+    /// The receiver neither processes the call nor responds.
     Ignore,
-    /// It answers, and then says the opposite.
+    /// The receiver responds, and then responds again with the opposite result.
     RespondTwice,
 }
 
@@ -49,52 +51,65 @@ words! {
 }
 
 lines! {
-    /// What all receivers and checkers have in common.
+    /// The `hooks` line: settings shared by all receivers and interceptors.
     Hooks "hooks" {
-        /// How long a call takes.
+        /// Range of the latency of a hook call, in nanoseconds.
         latency: (u64, u64) = (100 * US, 5 * MS),
-        /// Stored messages gather for so long; 0: as in production.
+        /// Duration for which stored messages are batched before a call. 0 selects the production default.
         batch_delay: Nanos = Nanos(0),
-        /// The back end judges logins, and has so long for one; 0: it does not.
+        /// Timeout of the backend hook that checks login tokens. 0 disables that hook.
         token_timeout: Nanos = Nanos(0),
-        /// Mean time between two looks of the operator at dead letters; 0: only in the end.
+        /// Mean interval at which the simulated operator inspects dead letters. With 0, the operator does so only at
+        /// the end of the run.
         operator_interval: Nanos = Nanos(0),
     }
 }
 
 lines! {
-    /// One kind of event for one receiver.
+    /// A `feed` line: one kind of event that is delivered to one receiver.
     Feed "feed" {
+        /// ID of the receiver.
         to: u8 = 0,
+        /// The kind of event: `stored`, `offline`, `status` or `stream`.
         kind: FeedKind = FeedKind::Stored,
+        /// Maximum number of items per call. Must be above 0.
         batch: u32 = 100,
+        /// Maximum number of calls in flight per shard. Must be above 0.
         concurrency: u32 = 1,
+        /// Timeout of one call.
         timeout: Nanos = Nanos(2 * SEC),
-        /// The longest pause after failures.
+        /// Maximum delay between retries after failures.
         max_backoff: Nanos = Nanos(SEC),
+        /// Age above which a failing item becomes a dead letter.
         max_retry_age: Nanos = Nanos(86_400 * SEC),
-        /// Per mille of the items that make every call fail that has one, until the receiver is mended in the end.
+        /// Fraction of poison items, per mille. Every call that contains one fails, until the receiver is repaired at
+        /// the end of the run.
         poison: u32 = 0,
-        /// A type of channels that is left out; 0: none.
+        /// A channel type that the feed excludes. 0 excludes none.
         exclude_type: u8 = 0,
+        /// Whether the feed includes commands.
         commands: bool = true,
-        /// Of `offline`: any connection counts as online; it is about so many users of the first population alone, as bots.
+        /// In an `offline` feed, whether any connection makes a user online. Otherwise only a master device does.
         any_connection: bool = false,
+        /// If above 0, an `offline` feed covers only this many users of the first population, which act as bots.
         bots: u32 = 0,
     }
 }
 
 lines! {
-    /// Somebody who is asked before a message is accepted.
+    /// An `interceptor` line: a receiver that the server calls before it accepts a message.
     Interceptor "interceptor" {
+        /// ID of the receiver.
         to: u8 = 2,
+        /// Timeout of one call.
         timeout: Nanos = Nanos(500 * MS),
-        /// Per mille of the messages that it refuses, and of the calls in which it makes up a new payload.
+        /// Fraction of the messages that the interceptor rejects, per mille.
         deny: u32 = 0,
+        /// Fraction of the calls in which the interceptor replaces the payload, per mille.
         rewrite: u32 = 0,
-        /// Messages pass when it does not answer.
+        /// Whether messages are accepted when the call fails or times out.
         fail_open: bool = false,
-        /// A type of channels for which it is not asked; 0: none.
+        /// A channel type for which the interceptor is not called. 0 excludes none.
         exclude_type: u8 = 0,
     }
 }
@@ -104,12 +119,13 @@ const fn duration(nanos: Nanos) -> Duration {
 }
 
 impl Feed {
+    /// Returns the server's identifier of this feed.
     #[must_use]
     pub fn id(&self) -> wukong_api::ids::Feed {
         wukong_api::ids::Feed { to: Receiver(self.to.into()), kind: self.kind }
     }
 
-    /// Its bots, sorted; `None`: it is about everybody.
+    /// Returns the sorted uids of the feed's bots, or `None` if the feed covers all users.
     #[must_use]
     pub fn bot_uids(&self) -> Option<Vec<Text>> {
         let mut uids: Vec<Text> = (0..self.bots).map(|n| format!("p0u{n}").into()).collect();
@@ -130,6 +146,7 @@ impl Feed {
 }
 
 impl Interceptor {
+    /// Returns the server's identifier of this interceptor's receiver.
     #[must_use]
     pub fn receiver(&self) -> Receiver {
         Receiver(self.to.into())
@@ -146,7 +163,7 @@ impl Interceptor {
 }
 
 impl Scenario {
-    /// What the shards are told of all this.
+    /// Returns the hook configuration for the shards.
     #[must_use]
     pub fn hook_config(&self) -> HookConfig {
         let if_nonzero = |nanos: Nanos| (nanos.0 > 0).then_some(duration(nanos));
@@ -159,14 +176,14 @@ impl Scenario {
         }
     }
 
-    /// The same world, in which nobody is told or asked.
+    /// Removes all hooks and hook faults from the scenario.
     #[must_use]
     pub fn without_hooks(mut self) -> Self {
         self.faults.retain(|f| f.kind != FaultKind::Hook);
         Self { hooks: Hooks::default(), feeds: Vec::new(), interceptors: Vec::new(), ..self }
     }
 
-    /// The same world, with the hooks that its seed draws.
+    /// Replaces the hooks and hook faults of the scenario with ones generated from its seed.
     #[must_use]
     pub fn with_hooks(self) -> Self {
         let mut s = self.without_hooks();
@@ -189,7 +206,7 @@ impl Scenario {
         s
     }
 
-    /// The same, if its seed is one of those that have hooks.
+    /// Calls [`Self::with_hooks`] for a fraction `HOOKS_PER_MILLE` of the seeds.
     pub(super) fn maybe_with_hooks(self) -> Self {
         if Rng::fork(self.seed, "has hooks", 0).chance(HOOKS_PER_MILLE) { self.with_hooks() } else { self }
     }
@@ -199,10 +216,10 @@ impl Scenario {
             return Err("feed: batch and concurrency must be above 0".into());
         }
         if self.feeds.iter().enumerate().any(|(i, f)| self.feeds[..i].iter().any(|o| o.id() == f.id())) {
-            return Err("feed: two have the same `to` and `kind`".into());
+            return Err("feed: two lines have the same `to` and `kind`".into());
         }
         if self.interceptors.iter().enumerate().any(|(i, c)| self.interceptors[..i].iter().any(|o| o.to == c.to)) {
-            return Err("interceptor: two have the same `to`".into());
+            return Err("interceptor: two lines have the same `to`".into());
         }
         Ok(())
     }

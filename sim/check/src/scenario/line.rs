@@ -1,17 +1,23 @@
-//! Lines of `key=value` words: what is not written is the default, what is the default is not written.
+//! Parsing and formatting of scenario lines, which consist of a keyword and `key=value` pairs.
+//!
+//! An omitted key has its default value, and formatting omits keys that have their default value.
 
 use super::{PopulationKind, RecoveryLength, Size};
 use crate::clock::{MS, SEC, US};
 
-/// A duration in nanoseconds, written `3s`, `20ms`, `5us`, `7ns`.
+/// A duration in nanoseconds, written with a unit: `3s`, `20ms`, `5us` or `7ns`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Nanos(pub u64);
 
-/// Something that can stand after `=`.
+/// A type that can be the value of a `key=value` pair.
 pub trait Value: Sized {
+    /// Parses the text after the `=`.
+    ///
     /// # Errors
-    /// What is wrong with the word.
+    ///
+    /// Returns a message that describes why `word` is invalid.
     fn parse(word: &str) -> Result<Self, String>;
+    /// Formats the value so that [`Self::parse`] accepts it.
     fn show(&self) -> String;
 }
 
@@ -23,7 +29,7 @@ macro_rules! numbers {
                     Some(hex) => <$t>::from_str_radix(hex, 16),
                     None => word.parse(),
                 };
-                number.map_err(|e| format!("`{word}`: {e}"))
+                number.map_err(|e| format!("invalid number `{word}`: {e}"))
             }
             fn show(&self) -> String {
                 self.to_string()
@@ -33,7 +39,7 @@ macro_rules! numbers {
 }
 numbers!(u8 u16 u32 u64 i64);
 
-/// The size of all pages, or the default of each.
+/// One size for all kinds of pages. `None`, written `default`, keeps the production size of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageSize(pub Option<u32>);
 
@@ -51,7 +57,7 @@ const UNITS: [(&str, u64); 4] = [("ns", 1), ("us", US), ("ms", MS), ("s", SEC)];
 
 impl Value for Nanos {
     fn parse(word: &str) -> Result<Self, String> {
-        let invalid = || format!("`{word}` is no duration such as 3s, 20ms, 5us or 7ns");
+        let invalid = || format!("invalid duration `{word}`; expected a value such as 3s, 20ms, 5us or 7ns");
         let digits = word.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
         let (number, unit) = word.split_at(digits);
         let number: u64 = number.parse().map_err(|_| invalid())?;
@@ -69,11 +75,14 @@ impl Value for Nanos {
     }
 }
 
+// A range of durations in nanoseconds, written `1ms..20ms`.
 impl Value for (u64, u64) {
     fn parse(word: &str) -> Result<Self, String> {
-        let (a, b) = word.split_once("..").ok_or_else(|| format!("`{word}` is no range such as 1ms..20ms"))?;
+        let (a, b) = word
+            .split_once("..")
+            .ok_or_else(|| format!("invalid range `{word}`; expected a value such as 1ms..20ms"))?;
         let (a, b) = (Nanos::parse(a)?.0, Nanos::parse(b)?.0);
-        if a > b { Err(format!("`{word}`: the range runs backwards")) } else { Ok((a, b)) }
+        if a > b { Err(format!("invalid range `{word}`: start is after end")) } else { Ok((a, b)) }
     }
 
     fn show(&self) -> String {
@@ -81,13 +90,14 @@ impl Value for (u64, u64) {
     }
 }
 
+/// Implements [`Value`] for types whose values are written as fixed words.
 macro_rules! words {
     ($($t:ty: $($word:literal = $value:expr),+;)+) => { $(
         impl Value for $t {
             fn parse(word: &str) -> Result<Self, String> {
                 match word {
                     $($word => Ok($value),)+
-                    _ => Err(format!("`{word}` is none of {}", [$($word),+].join(", "))),
+                    _ => Err(format!("unknown value `{word}`; expected one of {}", [$($word),+].join(", "))),
                 }
             }
             fn show(&self) -> String {
@@ -114,22 +124,30 @@ words! {
         "abuse" = PopulationKind::Abuse;
 }
 
-/// A kind of line.
+/// The keys of one kind of scenario line. The `lines!` macro implements this trait.
 pub trait Line: Default {
+    /// Sets the fields that the `key=value` pairs in `words` name. Other fields are unchanged.
+    ///
     /// # Errors
-    /// A word is no known `key=value`.
+    ///
+    /// Returns a message if a key is unknown or a value is invalid.
     fn read(&mut self, words: &[&str]) -> Result<(), String>;
+    /// Formats the line: its keyword, followed by the keys that differ from their defaults.
     fn line(&self) -> String;
 }
 
+/// Parses `key=value` pairs into a line, using the defaults for omitted keys.
+///
 /// # Errors
-/// As [`Line::read_bytes`].
+///
+/// Returns a message if a key is unknown or a value is invalid.
 pub fn parse_fields<L: Line>(words: &[&str]) -> Result<L, String> {
     let mut line = L::default();
     line.read(words)?;
     Ok(line)
 }
 
+/// Defines a struct that implements [`Line`]. The name of each field is also its key in scenario files.
 macro_rules! lines {
     ($(#[$doc:meta])* $name:ident $word:literal { $($(#[$fdoc:meta])* $field:ident: $t:ty = $default:expr,)* }) => {
         $(#[$doc])*
@@ -151,7 +169,7 @@ macro_rules! lines {
                             self.$field = $crate::scenario::line::Value::parse(value)
                                 .map_err(|e| format!("{}: {key}: {e}", $word))?;
                         })*
-                        _ => return Err(format!("{}: `{key}` is none of {}", $word, [$(stringify!($field)),*].join(", "))),
+                        _ => return Err(format!("{}: unknown key `{key}`; expected one of {}", $word, [$(stringify!($field)),*].join(", "))),
                     }
                 }
                 Ok(())

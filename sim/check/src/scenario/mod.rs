@@ -1,4 +1,9 @@
-//! A scenario: everything that decides a run, as text. The text is the artefact of record; seeds die with generators.
+//! Scenarios: the complete input of a simulation run, and its text format.
+//!
+//! Each line has a keyword and `key=value` pairs. The keys are the field names of the corresponding struct. Durations
+//! need a unit (`3s`, `20ms`, `5us`, `7ns`), ranges are written `1ms..20ms`, and booleans are `on` or `off`.
+//!
+//! Save the text to reproduce a run. A seed produces a different scenario whenever the generator changes.
 
 mod cluster;
 pub mod edge_cases;
@@ -21,83 +26,107 @@ use wukong_api::page_sizes::PageSizes;
 /// First line of every scenario.
 const MAGIC: &str = "wukong-scenario 1";
 
-/// How much a bounded memory may hold.
+/// A preset for a limit of the server. Small limits make a short run reach code that handles a full cache or buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
+    /// The lowest preset, written `0`. The resulting limit is not always zero.
     Zero,
+    /// A reduced limit, written `small`.
     Small,
+    /// The production default, written `large`.
     Large,
 }
 
-/// Sorts of populations that the generator makes.
+/// The kinds of populations that the generator creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PopulationKind {
+    /// Ordinary chat between users and in groups.
     Chat,
-    /// Many senders and members of one channel.
+    /// Many members that all send to one channel.
     HotChannel,
-    /// Connections break together, and everybody resends.
+    /// All connections break at the same time, and the clients reconnect and resend.
     Storm,
-    /// Several devices per user, with flags, levels, tokens and kicks.
+    /// Several devices per user, which exercises device flags, device levels, tokens and kicks.
     MultiDevice,
+    /// Misbehaving clients that send malformed frames and invalid SENDs, or never log in.
     Abuse,
 }
 
-/// Whether the run ends with a short quiet phase or one in which everything settles and leaves memory.
+/// The length of the recovery phase at the end of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryLength {
+    /// The run ends after the final checks.
     Short,
+    /// The run then stays idle until all channels should have quiesced and been evicted from memory.
     Long,
 }
 
 lines! {
-    /// The node under test.
+    /// The `node` line: the number of nodes and their configuration.
     Node "node" {
-        /// So many of them, which are one cluster.
+        /// Number of nodes, from 1 to 9. Several nodes form one cluster.
         nodes: u8 = 1,
+        /// Number of shards per node, from 1 to 16.
         shards: u8 = 1,
+        /// Number of slots. Must be above 0.
         slots: u16 = 64,
-        /// Rows a slot keeps in memory.
+        /// Number of rows that a slot caches in memory: 0 (`0`), 3 (`small`) or the default (`large`).
         overlay: Size = Size::Large,
-        /// Memory of recent message keys.
+        /// Size of the deduplication cache: 0 bytes (`0`), 512 bytes (`small`) or the default (`large`).
         dedup: Size = Size::Large,
-        /// Mail that may be on its way between two shards: 64, 200, or the default.
+        /// Number of work messages that may be in flight between two shards: 64 (`0`), 200 (`small`) or the default
+        /// (`large`).
         credit: Size = Size::Large,
-        /// Alone: one in so many mails goes through the codec. Several nodes: a frame holds so many times 256 bytes of mail. 0: neither.
+        /// Exercises the encoding of shard messages. 0 disables this.
+        ///
+        /// On a standalone node, one in `wire` shard messages is encoded and decoded. In a cluster, a frame carries at
+        /// most `wire * 256` bytes of shard messages.
         wire: u32 = 0,
-        /// How much may wait for a client before it lags: 2 KiB, 16 KiB, or the default. It may miss 32, 256 or 1024 messages
-        /// while it does not read, and is closed when eight times as much waits (the default: twice).
+        /// Output buffer size at which a connection is marked as lagging: 2 KiB (`0`), 16 KiB (`small`) or the default
+        /// (`large`).
+        ///
+        /// With the two reduced sizes, the connection is closed at eight times this size plus 24 KiB (by default at
+        /// twice this size). If all payloads fit in the buffer, a client that does not read may then miss 256 messages
+        /// instead of 1,024.
         output_buffer: Size = Size::Large,
-        /// Rows of a user that are read at once, and conversations of one answer: 2 and 3, 3 and the default, or the defaults.
+        /// Limits of conversation sync. `0` reads 2 rows of a user at a time and returns at most 3 conversations.
+        /// `small` reads 3 rows at a time. `large` uses the defaults.
         conversations: Size = Size::Large,
-        /// What one user may do in a second, and once more at once: 5 messages of 2,000 bytes and 2 new chats, ten times that, or the
-        /// default.
+        /// Per-user rate limit. `0` allows 5 messages, 2,000 bytes and 2 new chats per second, and `small` allows ten
+        /// times as much. Both allow a burst of one more second's quota. `large` uses the defaults.
         rate_limit: Size = Size::Large,
-        /// How much may wait for all clients of a shard: 8 KiB, 64 KiB, or the default.
+        /// Maximum total size of the output buffers of one shard: 8 KiB (`0`), 64 KiB (`small`) or the default
+        /// (`large`).
         shard_output_buffer: Size = Size::Large,
-        /// How much is done at once where more may follow: rows read, messages appended, channels opened, and so on.
+        /// Number of items per step in all paged operations, such as reading rows, appending messages and opening
+        /// channels. `default` keeps the production sizes.
         page_size: line::PageSize = line::PageSize(None),
+        /// Whether CONNECT requires a valid token.
         token_auth: bool = false,
-        /// There is a manager token.
+        /// Whether a manager token is configured.
         manager_token: bool = false,
-        /// A person is written to by those alone whom they allow.
+        /// Whether users accept messages only from senders on their allow list.
         person_whitelist: bool = false,
-        /// Of several: settled channels are compared; without, nothing hides what replication itself forgets.
+        /// Whether the nodes of a cluster compare their quiesced channels. Disable this so that anti-entropy cannot
+        /// hide replication bugs.
         anti_entropy: bool = true,
-        /// Several nodes have the cluster's slot, as those of every seed do. Older scenarios depend on their timing without it.
+        /// Whether a cluster has the cluster slot. All generated clusters have it, but some older scenario files depend
+        /// on the timing without it.
         cluster_slot: bool = false,
-        /// One shard begins so much later than the others, whenever the process starts.
+        /// Duration by which one shard starts later than the others, at every process start.
         shard_delay: line::Nanos = line::Nanos(0),
-        /// In the first second after each start a sync takes so much longer.
+        /// Additional duration of each sync during the first second after a process starts.
         cold_sync: line::Nanos = line::Nanos(0),
-        /// Entries that a slot's log keeps, in chunks of three rows what it sends instead; 0: as in production.
+        /// Number of entries that a slot's log retains. A follower that is further behind gets a snapshot in small
+        /// chunks (usually 3 rows). 0 selects the production settings.
         log_entries: u64 = 0,
-        /// Another seed for the hash maps of the core; no client may see the difference.
+        /// Seed for the hash maps of the core. It must not affect anything that clients see.
         hash_seed: u64 = 0,
     }
 }
 
 impl Node {
-    /// Bytes waiting for a client from which on it lags; none: the default.
+    /// Returns the output buffer size in bytes at which a connection is marked as lagging, or `None` for the default.
     #[must_use]
     pub const fn lag_threshold(&self) -> Option<usize> {
         match self.output_buffer {
@@ -107,7 +136,7 @@ impl Node {
         }
     }
 
-    /// What one user may do.
+    /// Returns the per-user rate limits that `rate_limit` selects.
     #[must_use]
     pub fn user_limits(&self) -> UserLimits {
         match self.rate_limit {
@@ -117,16 +146,17 @@ impl Node {
         }
     }
 
-    /// How much the shards do at once. Chunks of snapshots are as `log_entries` says.
+    /// Returns the page sizes that `page_size` selects. The size of snapshot chunks is not affected, because
+    /// `log_entries` controls it.
     #[must_use]
     pub fn page_sizes(&self) -> PageSizes {
         let Some(size) = self.page_size.0 else { return PageSizes::default() };
-        // In the end all pages of all users are asked for at once, and each reads all rows of its user.
+        // The final reads request all pages of all users at once, and each request reads all rows of its user.
         let loads = if self.nodes > 1 && self.conversations == Size::Zero { PageSizes::default().loads } else { size };
         PageSizes { snapshot: PageSizes::default().snapshot, loads, ..PageSizes::all(size) }
     }
 
-    /// Bytes that may wait for all clients of a shard.
+    /// Returns the maximum total size of the output buffers of one shard, in bytes.
     #[must_use]
     pub const fn shard_output_buffer_max(&self) -> usize {
         match self.shard_output_buffer {
@@ -138,186 +168,256 @@ impl Node {
 }
 
 lines! {
-    /// Latencies as ranges, and how inputs are gathered. Durations are nanoseconds.
+    /// The `time` line: simulated latencies and the batching of inputs. Each latency is chosen uniformly from its
+    /// range.
     Timing "time" {
+        /// Range of the one-way latency between a client and a node, in nanoseconds.
         net: (u64, u64) = (200 * US, 5 * MS),
+        /// Range of the latency between two shards of one node, in nanoseconds.
         shard_msg: (u64, u64) = (US, 50 * US),
-        /// Between two nodes, on average.
+        /// Typical one-way latency between two nodes.
         link: line::Nanos = line::Nanos(300 * US),
+        /// Range of the latency of a storage read, in nanoseconds.
         load: (u64, u64) = (20 * US, 2 * MS),
+        /// Range of the latency of a disk sync, in nanoseconds.
         sync: (u64, u64) = (100 * US, 3 * MS),
-        /// Wait before a shard handles what arrived.
+        /// Range of the delay before a shard processes the inputs that have arrived, in nanoseconds.
         turn: (u64, u64) = (0, 20 * US),
-        /// Inputs handled before outputs are drained: 1 to this many.
+        /// Maximum number of inputs that a shard processes before its outputs are drained.
         inputs: u32 = 8,
-        /// Per mille of client writes that are cut into chunks.
+        /// Fraction of the client writes that are split into several chunks, per mille.
         chunk: u32 = 200,
-        /// Longest time without a sync when only lazy batches wait; 0 = for ever.
+        /// Maximum duration without a sync while only lazy batches are waiting. 0 means no limit.
         lazy_sync: line::Nanos = line::Nanos(SEC),
     }
 }
 
 lines! {
-    /// How long the active phase lasts, and what follows it.
+    /// The `run` line: the length of the active phase, in which the workload and the faults run, and of the recovery
+    /// phase after it.
     Run "run" {
+        /// Minimum duration of the active phase.
         length: line::Nanos = line::Nanos(30 * SEC),
-        /// The active phase goes on until so many inputs were handled (but never ten times as long as `length`).
+        /// Minimum number of inputs. The active phase continues until this many were processed, but for at most ten
+        /// times `length`.
         events: u64 = 0,
+        /// The length of the recovery phase: `short` or `long`.
         recovery: RecoveryLength = RecoveryLength::Short,
-        /// Clock rate against true time, parts per million.
+        /// Clock drift of node 0, in parts per million. The other nodes drift less, in alternating directions.
         drift: i64 = 0,
-        /// An operator restarts the process when the faults have ended.
+        /// Whether all processes are restarted at the start of the recovery phase.
         restart: bool = false,
     }
 }
 
 lines! {
-    /// Generated clients and what they tend to do. Weights are relative; shares are per mille.
+    /// A `population` line: a set of generated clients and their behavior.
+    ///
+    /// Each device repeatedly chooses one action. The probability of an action is proportional to its weight.
     Population "population" {
-        /// Of which sort the generator made it; only counted.
+        /// The kind of population that the generator chose. Used only for coverage counters.
         kind: PopulationKind = PopulationKind::Chat,
+        /// Number of users.
         users: u32 = 10,
-        /// Devices per user, 1 to this many.
+        /// Maximum number of devices per user. Each user has at least one.
         devices: u32 = 2,
-        /// Peers each user talks to.
+        /// Number of other users that each user sends messages to.
         peers: u32 = 3,
-        /// Mean time between two actions of a device.
+        /// Mean duration between two actions of a device.
         think: line::Nanos = line::Nanos(500 * MS),
-        /// SENDs per action, 1 to this many.
+        /// Maximum number of SENDs per `send` action.
         burst: u32 = 3,
-        /// Longest payload.
+        /// Maximum payload size in bytes.
         payload: u32 = 64,
-        /// Messages of each user, by a script that no timing changes; 0: they do as they like until the run calms down.
+        /// Number of messages that each user sends by a fixed script that does not depend on timing. With 0, devices
+        /// choose random actions until the active phase ends.
         scripted_sends: u32 = 0,
-        /// By their scripts two speak in turns, so that the order of a channel is determined.
+        /// Whether the two scripted users of a channel take turns, which makes the order of its messages deterministic.
         alternate: bool = false,
-        /// Share of RECVs that are acknowledged at once.
+        /// Fraction of the RECVs that are acknowledged immediately, per mille.
         ack: u32 = 950,
-        /// Share of devices that ping.
+        /// Fraction of the devices that send PINGs, per mille.
         ping: u32 = 900,
-        /// Share of devices that speak JSON-RPC.
+        /// Fraction of the devices that use JSON-RPC, per mille.
         json: u32 = 0,
-        /// Mean time before a lost connection is made again.
+        /// Mean duration before a device reconnects.
         backoff: line::Nanos = line::Nanos(500 * MS),
+        /// Weight of sending a burst of messages.
         send: u32 = 100,
+        /// Weight of aborting the connection.
         abort: u32 = 4,
+        /// Weight of sending DISCONNECT.
         disconnect: u32 = 2,
+        /// Weight of staying idle for 5 to 400 seconds.
         idle: u32 = 2,
+        /// Weight of sending a malformed frame.
         garbage: u32 = 1,
+        /// Weight of not reading from the connection for up to 20 seconds.
         freeze: u32 = 1,
+        /// Weight of syncing messages or conversations through the API.
         sync: u32 = 6,
+        /// Weight of replacing the device's token.
         set_token: u32 = 0,
-        /// Reads its commands, and then acknowledges them.
+        /// Weight of syncing the user's commands and then acknowledging them.
         command_sync: u32 = 0,
-        /// A connection that says nothing, or half of a CONNECT.
+        /// Fraction of the connections that send nothing or an incomplete CONNECT, per mille.
         no_login: u32 = 0,
-        /// Goes before the login is answered.
+        /// Fraction of the connections that the client closes before CONNACK arrives, per mille.
         early_close: u32 = 0,
-        /// People who log in as one of the users without the token, or as the manager.
+        /// Number of additional devices that try to log in as one of the users without the correct token, or as the
+        /// manager.
         impostors: u32 = 0,
-        /// All connections of the population break, this often.
+        /// Interval at which all connections of the population are aborted. 0 disables this.
         storm: line::Nanos = line::Nanos(0),
-        /// Of the users the share whose uid is that of a visitor.
+        /// Fraction of the users that have a visitor uid, per mille.
         visitors: u32 = 0,
-        /// Of the SENDs the share that: goes to a group; is a command; is not stored; expires within seconds; is too long.
+        /// Fraction of the SENDs that go to a group, per mille.
         group: u32 = 0,
+        /// Fraction of the SENDs that are commands (`sync_once`), per mille.
         command: u32 = 0,
+        /// Fraction of the SENDs that have the `no_persist` flag, per mille.
         no_persist: u32 = 0,
+        /// Fraction of the SENDs that expire after 1 to 20 seconds, per mille.
         expire: u32 = 0,
+        /// Fraction of the SENDs whose payload exceeds the size limit, per mille.
         oversized: u32 = 0,
-        /// Of the SENDs, the share that: is repeated at once; reuses a key with another payload; has a wrong
-        /// signature; names an impossible channel; has no client_msg_no; is not encrypted; goes to oneself.
+        /// Fraction of the SENDs that are sent twice in a row, per mille.
         duplicate: u32 = 10,
+        /// Fraction of the SENDs that reuse a `client_msg_no` with a different payload, per mille.
         conflict: u32 = 5,
-        /// Of the actions the share that sends again what was acknowledged, as an application does that forgot it.
+        /// Fraction of the `send` actions that resend an acknowledged message, like an application that lost the
+        /// SENDACK, per mille.
         resend_acked: u32 = 0,
+        /// Fraction of the SENDs with a wrong signature, per mille.
         bad_signature: u32 = 5,
+        /// Fraction of the SENDs with an invalid channel ID, per mille. The same fraction has an invalid channel type.
         bad_channel: u32 = 5,
+        /// Fraction of the SENDs without a `client_msg_no`, per mille.
         no_msg_no: u32 = 20,
+        /// Fraction of the SENDs that are not encrypted, per mille. Four times this fraction of the logins sends a
+        /// message before CONNACK.
         unencrypted: u32 = 20,
+        /// Fraction of the SENDs in person channels that users address to themselves, per mille.
         to_self: u32 = 5,
     }
 }
 
 lines! {
-    /// Channels with members, made by the back end when the run begins.
+    /// A `groups` line: channels with members, which a backend creates at the start of the run.
     Groups "groups" {
-        /// The population whose users speak in them.
+        /// Zero-based index of the population whose users send to these channels.
         population: u32 = 0,
+        /// Number of channels.
         count: u32 = 1,
-        /// Type of the channels (semantics 4.5).
+        /// The channel type (semantics 4.5), from 2 to 255.
         channel_type: u8 = 2,
-        /// Share of the users who are members at first.
+        /// Fraction of the population's users that are initially members, per mille.
         share: u32 = 800,
-        /// Members who never connect, and how many of them come before the users in the order of uids.
+        /// Number of additional members that never connect.
         offline: u32 = 0,
+        /// Number of the `offline` members whose uids sort before those of the population's users.
         offline_first: u32 = 0,
-        /// Their uids are so many bytes longer.
+        /// Number of extra bytes in the uid of each `offline` member.
         uid_padding: u32 = 0,
     }
 }
 
 lines! {
-    /// A back end that changes things while people talk. Weights are relative; shares are per mille.
+    /// A `backend` line: an application backend that makes API calls while the clients chat.
+    ///
+    /// The backend repeatedly chooses one action. The probability of an action is proportional to its weight.
     Backend "backend" {
-        /// The population it is concerned with.
+        /// Zero-based index of the population whose users and groups the backend acts on.
         population: u32 = 0,
+        /// Mean duration between two actions.
         think: line::Nanos = line::Nanos(200 * MS),
-        /// Somebody joins or leaves; all members are replaced; the deny list, or the allow list, of a channel changes.
+        /// Weight of adding or removing members of a channel.
         members: u32 = 0,
+        /// Weight of replacing all members of a channel.
         set_members: u32 = 0,
+        /// Weight of changing the deny list of a channel.
         deny: u32 = 0,
+        /// Weight of changing the allow list of a channel.
         allow: u32 = 0,
-        /// Flags of a channel; a channel is disbanded.
+        /// Weight of changing the flags of a channel.
         flags: u32 = 0,
+        /// Weight of disbanding a channel.
         disband: u32 = 0,
-        /// Lists, or flags, of a user.
+        /// Weight of changing the deny list or the allow list of a user.
         user_lists: u32 = 0,
+        /// Weight of changing the flags of a user.
         user_flags: u32 = 0,
+        /// Weight of adding system accounts.
         system_uids: u32 = 0,
+        /// Weight of clearing or setting an unread count, or deleting a conversation.
         cursor: u32 = 0,
+        /// Weight of a read-only call, such as reading a list or looking up messages.
         read: u32 = 0,
+        /// Weight of sending a message.
         send: u32 = 0,
+        /// Weight of a batch send to several users.
         batch: u32 = 0,
-        /// Commands to a list of users.
+        /// Weight of sending a command to a list of users.
         command: u32 = 0,
+        /// Weight of logging out a user's devices.
         quit: u32 = 0,
+        /// Weight of replacing a user's token.
         set_token: u32 = 0,
-        /// Events of messages that are written while they are read.
+        /// Weight of starting a streamed message or appending an event to one.
         stream: u32 = 0,
-        /// Share of changes that are taken back soon after, and of messages whose outcome is waited for.
+        /// Probability that an action reverts the latest change that has not been reverted yet, per mille.
         undo: u32 = 700,
+        /// Fraction of the send calls that wait for the outcome, per mille.
         wait: u32 = 500,
-        /// Share of its messages in groups that have an audience, and of its messages that are judged by the sender's rights.
+        /// Fraction of the backend's group messages that have an audience, per mille.
         audience: u32 = 0,
+        /// Fraction of the backend's messages for which the server checks the sender's permissions, per mille.
         check_permissions: u32 = 0,
-        /// Share of a user's flags with which only those on their allow list may write to them.
+        /// Fraction of the `user_flags` actions that set `whitelist_only`, per mille. Only senders on the allow list
+        /// can write to such a user.
         whitelist_only: u32 = 0,
     }
 }
 
-/// Everything that decides a run.
+/// The complete input of a simulation run. The same scenario always produces the same run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scenario {
+    /// Seed of all random choices during the run.
     pub seed: u64,
+    /// The `node` line.
     pub node: Node,
+    /// The `time` line.
     pub time: Timing,
+    /// The `run` line.
     pub run: Run,
+    /// The `population` lines. Other lines refer to them by index.
     pub populations: Vec<Population>,
+    /// The `groups` lines.
     pub groups: Vec<Groups>,
+    /// The `backend` lines.
     pub backends: Vec<Backend>,
+    /// The `hooks` line.
     pub hooks: hooks::Hooks,
+    /// The `retention` line.
     pub retention: retention::Retention,
+    /// The `feed` lines.
     pub feeds: Vec<hooks::Feed>,
+    /// The `interceptor` lines.
     pub interceptors: Vec<hooks::Interceptor>,
+    /// The `device` lines, which declare scripted devices.
     pub devices: Vec<DeviceLine>,
+    /// The `at` lines, which are the actions of the scripted devices.
     pub steps: Vec<ScriptStep>,
+    /// The `fault` lines.
     pub faults: Vec<Fault>,
 }
 
 impl Scenario {
+    /// Parses and validates the text of a scenario. A `#` starts a comment.
+    ///
     /// # Errors
-    /// The text is not a scenario; the message names the line.
+    ///
+    /// Returns a message if the text is not a valid scenario. A syntax error includes the line number.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut s = Self::default();
         let mut magic = false;
@@ -328,7 +428,7 @@ impl Scenario {
             }
             if !magic {
                 if line != MAGIC {
-                    return Err(format!("line {}: a scenario begins with `{MAGIC}`", index + 1));
+                    return Err(format!("line {}: a scenario must start with `{MAGIC}`", index + 1));
                 }
                 magic = true;
                 continue;
@@ -339,7 +439,7 @@ impl Scenario {
             s.parse_line(word, &rest).map_err(|e| format!("line {}: {e}", index + 1))?;
         }
         if !magic {
-            return Err(format!("empty: a scenario begins with `{MAGIC}`"));
+            return Err(format!("empty scenario: the first line must be `{MAGIC}`"));
         }
         s.validate()?;
         s.check_hooks()?;
@@ -362,7 +462,7 @@ impl Scenario {
             "fault" => self.faults.push(Fault::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(ScriptStep::parse(rest)?),
-            other => return Err(format!("`{other}` begins no line of a scenario")),
+            other => return Err(format!("unknown keyword `{other}`")),
         }
         Ok(())
     }
@@ -382,7 +482,7 @@ impl Scenario {
         }
         let populations = self.groups.iter().map(|g| g.population).chain(self.backends.iter().map(|b| b.population));
         if let Some(index) = populations.into_iter().find(|index| *index as usize >= self.populations.len()) {
-            return Err(format!("no population has the number {index}"));
+            return Err(format!("no population has index {index}; add a `population` line"));
         }
         if self.groups.iter().any(|g| g.channel_type < 2) {
             return Err("groups: channel_type must be between 2 and 255".into());
@@ -395,7 +495,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// The text this scenario is parsed from; only what differs from the defaults.
+    /// Formats the scenario as text that [`Self::parse`] accepts. Keys that have their default value are omitted.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
@@ -439,7 +539,7 @@ mod tests {
     fn parse_errors_name_their_cause() {
         for (text, message) in [
             ("", "empty"),
-            ("seed 1", "line 1: a scenario begins"),
+            ("seed 1", "line 1: a scenario must start"),
             ("wukong-scenario 1\nnode shards=0", "shards must be"),
             ("wukong-scenario 1\nnode shard=1", "`shard`"),
             ("wukong-scenario 1\nnode page_size=0", "page_size must be"),

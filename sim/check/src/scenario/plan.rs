@@ -1,5 +1,7 @@
-//! A scenario from a seed. Each run draws which fault families exist at all (swarm), how hard it is driven, and on
-//! which time scale people talk.
+//! Generates a scenario from a seed.
+//!
+//! Each seed chooses which kinds of faults are enabled (swarm testing), how heavy the load is, and how often clients
+//! act.
 
 use super::edge_cases;
 use super::fault::{CrashSurvival, Fault, FaultFields, FaultKind, Target, Trigger};
@@ -9,17 +11,17 @@ use super::{Groups, Node, Population, PopulationKind, RecoveryLength, Run, Scena
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
 
-/// Milliseconds.
+/// Milliseconds per hour.
 pub const HOUR_MS: i64 = 3_600_000;
 
-/// The scenario of a seed, with at least `events` inputs.
+/// Generates a standalone scenario without hooks that runs for at least `events` inputs.
 #[must_use]
 pub fn generate(seed: u64, events: u64) -> Scenario {
     let mut rng = Rng::fork(seed, "plan", 0);
     let think: u64 = *rng.pick(&[20 * MS, 100 * MS, 100 * MS, 500 * MS, 500 * MS, 5 * SEC, 20 * SEC]);
     let workload = Workload::generate(&mut rng, think);
     let devices: u64 = workload.populations.iter().map(|p| u64::from(p.users * p.devices.div_ceil(2))).sum();
-    // So many inputs per action, about; the run goes on until the events are reached.
+    // This is an estimate. If it is too high, the run continues until it has processed `events` inputs.
     let inputs_per_action = if workload.groups.is_empty() { 25 } else { 60 };
     let length = (events / inputs_per_action / devices.max(1) * think).clamp(3 * SEC, 3600 * SEC) / MS * MS;
     let mut s = Scenario {
@@ -45,15 +47,16 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s.node.shard_output_buffer = *limits_rng.pick(&[Size::Zero, Size::Small, Size::Large, Size::Large]);
     if let Some(size) = *Rng::fork(seed, "pages", 0).pick(&[None, Some(2), Some(3)]) {
         s.node.page_size = PageSize(Some(size));
-        // The users alone are several pages of members.
+        // With such small pages, the users alone already fill several pages of members.
         s.groups.iter_mut().for_each(|g| (g.offline_first, g.offline) = (0, 0));
-        // Such pages take hundreds of times as many steps. On the slowest machines they could not keep up with the people, and no promise
-        // of time could be judged: here slowness is left to the faults.
+        // Small pages need hundreds of times more steps. With the highest latencies the server could not keep up with
+        // the clients, and oracles could not check any time limit. Cap the latencies, so that only faults cause
+        // slowness.
         let (default, t) = (Timing::default(), &mut s.time);
         (t.load, t.sync, t.turn) = (t.load.min(default.load), t.sync.min(default.sync), t.turn.min(default.turn));
         t.shard_msg = t.shard_msg.min((US, 2 * MS));
     }
-    // Levels of devices are those of their tokens.
+    // Device levels come from tokens, so multi-device populations usually enable token authentication.
     s.node.token_auth |= s.populations.iter().any(|p| p.kind == PopulationKind::MultiDevice) && rng.chance(700);
     let mut impostor_rng = Rng::fork(seed, "strangers", 0);
     s.node.manager_token = impostor_rng.chance(500);
@@ -73,7 +76,7 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// The same on so many nodes; now and then with channels that are deleted, and with hooks.
+/// Generates a scenario for `nodes` nodes. Unlike with [`generate`], some seeds also delete channels or have hooks.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate_for_nodes(nodes, seed, events);
@@ -108,7 +111,7 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
         return large_snapshot(&s, &mut rng);
     }
     s.time.link = Nanos(*rng.pick(&[50 * US, 300 * US, 2 * MS]));
-    // Time for nodes to elect and to come together.
+    // Allow time for the nodes to connect and to elect leaders.
     s.run.length = Nanos(s.run.length.0.max(15 * SEC));
     let length = s.run.length.0;
     for fault in &mut s.faults {
@@ -138,7 +141,9 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// A node is away while its slot grows by more than a link may have under way, so that credit has to come back during one snapshot.
+/// Generates a scenario in which a node is down while its slot grows by more than a link's credit window.
+///
+/// The snapshot for that node can only complete if credit is returned during the transfer.
 fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
     let node = Target::Node(rng.below(u64::from(s.node.nodes)) as u8);
     let crash =
@@ -154,7 +159,7 @@ fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
     }
 }
 
-/// Channels that are deleted, and made anew by whoever writes to them next.
+/// Adds faults that delete channels between `from` and `to`. The next write to a deleted channel recreates it.
 fn add_channel_deletes(faults: &mut Vec<Fault>, rng: &mut Rng, from: u64, to: u64) {
     for _ in 0..rng.between(1, 4) {
         let (at, after) = (Nanos(rng.between(from, to) / US * US), rng.below(16) as u32);
@@ -165,7 +170,7 @@ fn add_channel_deletes(faults: &mut Vec<Fault>, rng: &mut Rng, from: u64, to: u6
     }
 }
 
-/// One node or three without faults, whose users have scripts; of every other seed the scripts have turns.
+/// Generates a fault-free scenario with scripted users on one or three nodes. With an odd seed, the senders alternate.
 #[must_use]
 pub fn scripted(seed: u64) -> Scenario {
     let mut rng = Rng::fork(seed, "compare", 0);
@@ -196,7 +201,9 @@ pub fn scripted(seed: u64) -> Scenario {
     sc
 }
 
-/// Few people who say much, while whoever serves them changes all the time: what is promised under one leader is asked of the next.
+/// Generates a scenario with a few very active users and frequent leader changes.
+///
+/// This tests that a new leader keeps the guarantees that the previous leader gave.
 fn leader_churn(mut s: Scenario) -> Scenario {
     let mut rng = Rng::fork(s.seed, "unrest of", u64::from(s.node.nodes));
     let nodes = u64::from(s.node.nodes);
@@ -247,7 +254,7 @@ fn leader_churn(mut s: Scenario) -> Scenario {
     s
 }
 
-/// Something that may end an office, of one of seven families.
+/// Generates a fault that may cause a leader change. `family` (0 to 6) selects the group of fault kinds.
 fn churn_fault(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
     let n = rng.below(nodes);
     let mut f = FaultFields {
@@ -288,13 +295,14 @@ pub(super) fn has_slow_readers(s: &Scenario) -> bool {
     s.node.output_buffer == Size::Zero && Rng::fork(s.seed, "deaf", 0).chance(400)
 }
 
-/// Leaves the first population alone, as one whose clients often stop to read and go on talking, in a world that lets them: they miss more
-/// messages than may be missed, and more answers wait for them than may wait.
+/// Keeps only the first population and makes its clients often stop reading while they continue to send.
+///
+/// These clients exceed both the limit on missed messages and the limit on buffered responses.
 fn make_slow_readers(s: &mut Scenario) {
     (s.node.rate_limit, s.node.shard_output_buffer) = (Size::Large, Size::Large);
-    // Nobody is given up before they have read nothing for 10 s.
+    // The server closes a lagging client only after it has read nothing for 10 s.
     s.run.length = Nanos(25 * SEC);
-    // More of them, and others beside them, would say more than such small limits let anybody read.
+    // More users or populations would send more than any client can read with such small limits.
     s.populations.truncate(1);
     s.groups.retain(|group| group.population == 0);
     s.backends.retain(|backend| backend.population == 0);
@@ -315,7 +323,7 @@ fn node(rng: &mut Rng) -> Node {
         overlay: size(rng),
         dedup: size(rng),
         credit: size(rng),
-        // From a copy, so that nothing else depends on it.
+        // Fork from a clone, so that this choice does not advance `rng` and change the other choices.
         wire: *Rng::fork(rng.clone().u64(), "wire", 0).pick(&[1, 3, 7, 31, 61]),
         token_auth: rng.chance(100),
         manager_token: false,
@@ -362,7 +370,7 @@ fn faults(rng: &mut Rng, length: u64, shards: u8) -> Vec<Fault> {
         }
         for _ in 0..rng.between(1, count_max) {
             let fields = fault_fields(rng, kind, length, shards);
-            // A clock that goes back hurts most when the process starts again soon after.
+            // A backward clock jump is most dangerous if the process restarts soon after it.
             if kind == FaultKind::ClockJump && fields.amount < 0 && rng.chance(500) {
                 let at = Nanos(fields.at.0 + rng.between(0, 300) * MS);
                 let down = Nanos(rng.between(1, 50) * MS);
@@ -404,7 +412,8 @@ fn fault_fields(rng: &mut Rng, kind: FaultKind, length: u64, shards: u8) -> Faul
             f.amount = rng.between(5, 700) as i64;
         }
         FaultKind::DiskFull | FaultKind::SyncError | FaultKind::ReadError => f.duration = ms(rng, 10, 3_000),
-        // Within the run, so that a time is lived twice; by an hour, as when a time zone is set wrong; or by less.
+        // Three variants: back by less than the run's length, so that timestamps repeat; exactly one hour, like a wrong
+        // time zone; or a random amount of up to one hour.
         FaultKind::ClockJump if rng.chance(400) => f.amount = -(rng.between(1, length / MS) as i64),
         FaultKind::ClockJump if rng.chance(500) => f.amount = *rng.pick(&[-HOUR_MS, HOUR_MS]),
         FaultKind::ClockJump => f.amount = rng.between(0, 2 * HOUR_MS as u64) as i64 - HOUR_MS,

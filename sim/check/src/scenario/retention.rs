@@ -1,4 +1,4 @@
-//! The line of a scenario in which messages are deleted (`sim/src/world/retention`), and such a scenario from a seed.
+//! The `retention` line of a scenario and its generator. The workload itself is in `sim/src/world/retention`.
 
 use super::fault::{Fault, FaultFields, FaultKind, Target};
 use super::line::{Nanos, lines};
@@ -7,18 +7,22 @@ use crate::clock::{MS, SEC};
 use crate::rng::Rng;
 
 lines! {
-    /// A back end that deletes messages of its own channels, by calls and by rules.
+    /// The `retention` line: a backend that deletes messages from its own channels, through API calls and retention
+    /// rules.
     Retention "retention" {
-        /// 0: there is no such back end.
+        /// Number of channels that the backend uses. 0 disables the backend.
         channels: u32 = 0,
+        /// Mean duration between two actions of the backend.
         think: Nanos = Nanos(30 * MS),
-        /// For so long the rows of deleted messages stay.
+        /// Duration for which the rows of deleted messages stay on disk before they are pruned.
         delay: Nanos = Nanos(2 * SEC),
     }
 }
 
 impl Scenario {
-    /// The same machines and faults, with such a back end and a few people beside it.
+    /// Replaces the workload with a retention backend and three users, and removes the hooks.
+    ///
+    /// The existing faults are kept, and their start times are scaled to the new length of the run.
     #[must_use]
     pub fn with_retention(self) -> Self {
         let mut rng = Rng::fork(self.seed, "retention", 0);
@@ -28,13 +32,13 @@ impl Scenario {
         for fault in &mut s.faults {
             fault.fields.at.0 = fault.fields.at.0 / MS * (length / MS) / (old_length / MS) * MS;
         }
-        // Only anti-entropy brings a settled log to a node that was away.
+        // Only anti-entropy replicates a quiesced log to a node that was down.
         s.node.anti_entropy = true;
         s.populations = vec![Population { users: 3, ..Population::default() }];
         let delay = Nanos(*rng.pick(&[500 * MS, 2 * SEC]));
         s.retention = Retention { channels: rng.between(2, 3) as u32, delay, ..Retention::default() };
         if s.node.nodes > 2 && rng.chance(600) {
-            // Long enough for the others to prune what it lacks.
+            // Keep the node down long enough for the others to prune the entries that it missed.
             let (at, down) = (Nanos(rng.between(3 * SEC, length) / MS * MS), Nanos(rng.between(4, 12) * SEC));
             let node = Target::Node(rng.below(u64::from(s.node.nodes)) as u8);
             s.faults.push(Fault {

@@ -1,28 +1,32 @@
-//! Scripted clients: devices by name and what each does when.
+//! The `device` and `at` lines of a scenario, which declare named devices and script their actions.
 
 use super::line::{Line, Nanos, Value, lines, parse_fields, words};
 
-/// What a device does.
+/// An action of a scripted device. The keys that the variants mention are fields of [`StepFields`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Action {
+    /// Opens a connection and logs in.
     #[default]
     Connect,
-    /// One message to `to`, with the key `msg_no` (numbered if none is given).
+    /// Sends `times` messages to the user `to`.
     Send,
-    /// Acknowledge what arrives (`on=off`: do not).
+    /// Enables automatic RECVACKs, or disables them with `on=off`.
     Acks,
+    /// Sends a PING.
     Ping,
-    /// The connection breaks.
+    /// Aborts the connection. The device then reconnects, unless `on=off`.
     Abort,
-    /// DISCONNECT.
+    /// Sends DISCONNECT and stays disconnected.
     Disconnect,
+    /// Sends a malformed frame.
     Garbage,
-    /// Stop reading.
+    /// Stops reading from the connection.
     Freeze,
+    /// Resumes reading from the connection.
     Unfreeze,
-    /// Message sync of the channel with `to`.
+    /// Syncs the messages of the person channel with the user `to`.
     Sync,
-    /// Conversation sync.
+    /// Syncs the user's conversations.
     Conversations,
 }
 
@@ -51,32 +55,42 @@ impl Value for String {
 }
 
 lines! {
+    /// The keys of a `device` line.
     DeviceFields "device" {
+        /// The uid to log in as. Defaults to the name of the device.
         uid: String = String::new(),
+        /// The device ID. Defaults to the name of the device.
         id: String = String::new(),
+        /// The device flag (0 app, 1 web, 2 PC).
         flag: u8 = 0,
+        /// The protocol version to request in CONNECT.
         version: u8 = 5,
-        /// It speaks JSON-RPC.
+        /// Whether the device uses JSON-RPC instead of the binary protocol.
         json: bool = false,
-        /// Which shard accepts its connections; 255 = any.
+        /// Zero-based index of the shard that accepts the device's connections. 255 means a random shard.
         shard: u8 = 255,
-        /// The node that it connects to, counted from 0; 255 = any.
+        /// Zero-based index of the node that the device connects to. 255 means any node.
         node: u8 = 255,
     }
 }
 
-/// A scripted device.
+/// A scripted device, written as `device NAME key=value ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeviceLine {
+    /// The name by which `at` lines refer to the device.
     pub name: String,
+    /// The login and connection settings.
     pub fields: DeviceFields,
 }
 
 impl DeviceLine {
+    /// Parses the words that follow `device` on a scenario line.
+    ///
     /// # Errors
-    /// What is wrong with the words.
+    ///
+    /// Returns a message if the name is missing or a `key=value` pair is invalid.
     pub fn parse(words: &[&str]) -> Result<Self, String> {
-        let (name, rest) = words.split_first().ok_or("device: its name?")?;
+        let (name, rest) = words.split_first().ok_or("device: missing name; expected `device NAME key=value ...`")?;
         let mut fields: DeviceFields = parse_fields(rest)?;
         if fields.uid.is_empty() {
             (*name).clone_into(&mut fields.uid);
@@ -84,6 +98,7 @@ impl DeviceLine {
         Ok(Self { name: (*name).to_owned(), fields })
     }
 
+    /// Formats the device as a scenario line.
     #[must_use]
     pub fn line(&self) -> String {
         self.fields.line().replacen("device", &format!("device {}", self.name), 1)
@@ -91,35 +106,51 @@ impl DeviceLine {
 }
 
 lines! {
+    /// The keys of an `at` line. Each [`Action`] uses only some of them.
     StepFields "step" {
+        /// The uid of the other user in `send` and `sync`. Defaults to the device's own user.
         to: String = String::new(),
-        /// client_msg_no; a number is given to a message without one.
+        /// The `client_msg_no` in `send`. If empty, a unique one is generated for each message.
         msg_no: String = String::new(),
+        /// In `acks`, whether to acknowledge RECVs. In `abort`, whether to reconnect.
         on: bool = true,
+        /// Payload size in `send`, in bytes (at least 8).
         bytes: u32 = 8,
+        /// Number of messages in `send`.
         times: u32 = 1,
+        /// The start seq in `sync`.
         start: u64 = 0,
+        /// The end seq in `sync`. 0 means no bound.
         end: u64 = 0,
+        /// Maximum number of messages in `sync`, or of recent messages per conversation in `conversations`.
         limit: i64 = 100,
+        /// Whether `sync` reads toward higher seqs (`pull_mode` 1).
         up: bool = false,
     }
 }
 
-/// One scripted action.
+/// One scripted action, written as `at TIME DEVICE ACTION key=value ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptStep {
+    /// Time of the action, as a duration since the start of the run.
     pub at: Nanos,
+    /// Name of the device that acts.
     pub device: String,
+    /// The action to perform.
     pub action: Action,
+    /// The parameters of the action.
     pub fields: StepFields,
 }
 
 impl ScriptStep {
+    /// Parses the words that follow `at` on a scenario line.
+    ///
     /// # Errors
-    /// What is wrong with the words.
+    ///
+    /// Returns a message if the time, the device or the action is missing, or if a word is invalid.
     pub fn parse(words: &[&str]) -> Result<Self, String> {
         let [at, device, action, rest @ ..] = words else {
-            return Err("at: a step is `at TIME DEVICE ACTION`".into());
+            return Err("at: incomplete line; expected `at TIME DEVICE ACTION key=value ...`".into());
         };
         Ok(Self {
             at: Nanos::parse(at)?,
@@ -129,6 +160,7 @@ impl ScriptStep {
         })
     }
 
+    /// Formats the step as a scenario line.
     #[must_use]
     pub fn line(&self) -> String {
         let head = format!("at {} {} {}", self.at.show(), self.device, self.action.show());

@@ -1,23 +1,29 @@
-//! Who is there in a drawn run: populations of several sorts, the groups they speak in, and the back ends that interfere.
+//! Generates the workload of a scenario: client populations, their groups, and the backends that change state
+//! concurrently.
 
 use super::line::Nanos;
 use super::{Backend, Groups, Population, PopulationKind};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
 
-/// What a seed draws.
+/// The generated workload lines of a scenario.
 #[derive(Clone, Debug, Default)]
 pub struct Workload {
+    /// One or two client populations.
     pub populations: Vec<Population>,
+    /// The groups of the populations.
     pub groups: Vec<Groups>,
+    /// At most one backend per population.
     pub backends: Vec<Backend>,
 }
 
+/// Returns `weight` with a probability of `share` per mille, and 0 otherwise.
 fn maybe_weight(rng: &mut Rng, share: u32, weight: u32) -> u32 {
     if rng.chance(share) { weight } else { 0 }
 }
 
 impl Workload {
+    /// Generates a workload whose devices act about every `think` nanoseconds.
     #[must_use]
     pub fn generate(rng: &mut Rng, think: u64) -> Self {
         let mut workload = Self::default();
@@ -33,7 +39,7 @@ impl Workload {
         if kinds.is_empty() {
             kinds.push(PopulationKind::Chat);
         }
-        // More than two at once only make each other rare.
+        // With more than two populations, each would get too few of the run's inputs.
         while kinds.len() > 2 {
             let index = rng.index(kinds.len());
             kinds.remove(index);
@@ -53,7 +59,7 @@ impl Workload {
         workload
     }
 
-    /// The groups of a population, and its back end.
+    /// Adds the groups of a population and, usually, a backend for it.
     fn add_groups(&mut self, rng: &mut Rng, population_ix: u32, p: &Population) {
         if p.group == 0 {
             return;
@@ -66,7 +72,8 @@ impl Workload {
         };
         g.share = *rng.pick(&[1000, 900, 600]);
         if rng.chance(if hot { 500 } else { 80 }) {
-            // A page of recipients ends among the users, so that whoever is at its edge is connected.
+            // Make a page of recipients end among the active users, so that the members at the page boundary are
+            // connected.
             g.offline_first = rng.between(508, 512) as u32;
             g.offline = g.offline_first + rng.below(40) as u32;
             g.count = 1;
@@ -118,7 +125,7 @@ fn population(rng: &mut Rng, think: u64) -> Population {
     }
 }
 
-/// Makes a population one of its sort.
+/// Adjusts the settings of population `p` for the given kind.
 fn apply_kind(rng: &mut Rng, kind: PopulationKind, p: &mut Population) {
     p.kind = kind;
     p.group = if rng.chance(750) { *rng.pick(&[200, 500, 900]) } else { 0 };

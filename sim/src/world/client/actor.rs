@@ -1,4 +1,4 @@
-//! What devices do of their own accord.
+//! Actions that simulated devices start by themselves: logins, pings, random actions and the steps of a scenario.
 
 use super::DeviceState;
 use super::json::{CONNECT_ID, DISCONNECT_ID, PING_ID};
@@ -16,12 +16,13 @@ use wukong_core::api::{ApiRequest, ConversationSync, MessageSync};
 use wukong_proto::jsonrpc::{put_connect, put_disconnect_request, put_ping};
 use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
 
-/// Mean pause of a device before it connects again, if its population has none of its own.
+/// Mean reconnect backoff of a device that belongs to no population, in nanoseconds.
 const DEFAULT_BACKOFF: u64 = 200 * MS;
-/// After so many failures in a row even the most eager device pauses as usual. Millions of logins at a dead token check show nothing new.
+/// Number of consecutive failures after which the mean backoff is at least `DEFAULT_BACKOFF`. Millions of fast logins
+/// against an unavailable token interceptor would test nothing new.
 const FAST_RECONNECTS_MAX: u32 = 5_000;
 
-/// Breaks of the protocol, each closing the connection (wire-protocol 10).
+/// Byte sequences that violate the binary protocol. Each one makes the server close the connection (wire-protocol 10).
 const GARBAGE: [&[u8]; 6] = [
     &[0x00, 0x00],
     &[0xD0, 0x01, 0x00],
@@ -32,7 +33,7 @@ const GARBAGE: [&[u8]; 6] = [
 ];
 
 impl<M: SimStateMachine> World<M> {
-    /// A device of a population wakes up.
+    /// Runs the next scripted or random action of a device in a population, and schedules the following one.
     pub(crate) fn on_device_action(&mut self, device: u32, timer_generation: u32) {
         let d = &mut self.devices[device as usize];
         if self.phase != Phase::Active || d.timer_generation != timer_generation {
@@ -48,6 +49,8 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::DeviceAction { device, timer_generation });
     }
 
+    /// Runs one action, chosen by the weights of the population. Returns the extra time that the device then stays
+    /// idle, in nanoseconds.
     fn run_random_action(&mut self, device: u32, conn: ConnIx, p: &Population) -> u64 {
         let weights = [p.send, p.abort, p.disconnect, p.idle, p.garbage, p.freeze, p.sync, p.set_token, p.command_sync];
         let rng = &mut self.devices[device as usize].rng;
@@ -64,6 +67,7 @@ impl<M: SimStateMachine> World<M> {
             5 => {
                 let delay = self.devices[device as usize].rng.between(100 * MS, 20 * SEC);
                 self.set_frozen(conn, true);
+                // `run_scenario_step` interprets this index as "unfreeze `conn`".
                 self.schedule(delay, Event::ScenarioStep { index: u32::MAX - conn });
             }
             6 => self.send_random_sync(device),
@@ -87,6 +91,7 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
+    /// Sends bytes that violate the protocol.
     pub(crate) fn send_garbage(&mut self, device: u32, conn: ConnIx) {
         self.coverage.garbage += 1;
         if self.conns[conn as usize].json {
@@ -98,6 +103,7 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
+    /// Sends a PING and schedules the next one. After the active phase, all devices send pings.
     pub(crate) fn on_ping_timer(&mut self, device: u32, conn: ConnIx) {
         let d = &self.devices[device as usize];
         if d.state != DeviceState::Active(conn) || !(d.sends_pings || self.phase > Phase::Active) {
@@ -118,7 +124,7 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// Connects if the device still wants to and is not connected.
+    /// Opens a connection and sends CONNECT, if the device is disconnected and still wants a connection.
     pub(crate) fn reconnect(&mut self, device: u32, timer_generation: u32) {
         let d = &self.devices[device as usize];
         if d.timer_generation != timer_generation || !d.wants_connection || d.state != DeviceState::Disconnected {
@@ -132,7 +138,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let d = &mut self.devices[device as usize];
-        // Strangers choose among tokens of their own.
+        // Impostors have their own set of invalid tokens (see below).
         let wrong_token =
             self.scenario.node.token_auth && self.phase == Phase::Active && d.rng.chance(50) && !d.is_impostor;
         let client_timestamp = self.wall_ms(self.conns[conn as usize].node) as i64;
@@ -165,7 +171,7 @@ impl<M: SimStateMachine> World<M> {
         self.maybe_close_early(device, conn);
     }
 
-    /// Some do not wait for the answer to their login.
+    /// Randomly aborts the connection before CONNACK arrives.
     fn maybe_close_early(&mut self, device: u32, conn: ConnIx) {
         let d = &mut self.devices[device as usize];
         let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.early_close);
@@ -176,7 +182,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Some connect and say nothing, or do not finish what they say.
+    /// Randomly leaves the connection without a login: the device sends nothing, or an incomplete CONNECT. Returns
+    /// `true` if the login was skipped.
     fn maybe_skip_login(&mut self, device: u32, conn: ConnIx) -> bool {
         let d = &mut self.devices[device as usize];
         let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.no_login);
@@ -192,7 +199,7 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// All connections of a population break.
+    /// Aborts all logged-in connections of a population and schedules the next storm.
     pub(crate) fn on_reconnect_storm(&mut self, population: usize) {
         let interval = self.scenario.populations[population].storm.0;
         if self.phase != Phase::Active || interval == 0 {
@@ -209,7 +216,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(interval, Event::ReconnectStorm { population });
     }
 
-    /// Some clients do not wait for CONNACK.
+    /// Randomly sends an unencrypted message directly after CONNECT, without waiting for CONNACK.
     fn maybe_send_before_connack(&mut self, device: u32, conn: ConnIx) {
         let d = &mut self.devices[device as usize];
         let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.unencrypted);
@@ -222,7 +229,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A device without connection tries again later.
+    /// Schedules a reconnect after a random backoff, if the device wants a connection.
     pub(crate) fn schedule_reconnect(&mut self, device: u32) {
         let d = &mut self.devices[device as usize];
         if !d.wants_connection {
@@ -238,6 +245,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(delay, Event::Reconnect { device, timer_generation });
     }
 
+    /// Replaces the token of the device with a new one, at a random device level.
     pub(crate) fn rotate_token(&mut self, device: u32) {
         let n = self.history.calls.len();
         let d = &mut self.devices[device as usize];
@@ -247,6 +255,8 @@ impl<M: SimStateMachine> World<M> {
         self.set_token(user, device_flag, token, level);
     }
 
+    /// Gives `token` to all devices of `user` with this flag, and calls the API to store it. The devices use the token
+    /// immediately, before the call completes.
     pub(crate) fn set_token(&mut self, user: UserIx, device_flag: u8, token: Text, level: u8) {
         for d in &mut self.devices {
             if d.user == user && d.flag == device_flag && !d.is_impostor {
@@ -257,7 +267,8 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::SetToken { uid, token, device_flag, device_level: level }, false, Vec::new());
     }
 
-    /// Steps of a script; large numbers end a freeze.
+    /// Runs the scenario's `step` line with this index. The special index `u32::MAX - conn` unfreezes connection `conn`
+    /// instead.
     pub(crate) fn run_scenario_step(&mut self, index: u32) {
         let Some(step) = self.scenario.steps.get(index as usize).cloned() else {
             let conn = u32::MAX - index;

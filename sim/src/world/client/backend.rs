@@ -1,4 +1,5 @@
-//! A business back end: it changes members, lists, flags and tokens while people talk, and sends of its own.
+//! A simulated application backend. While users chat, it changes members, lists, flags and tokens through the API, and
+//! sends its own messages.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::client::Device;
@@ -15,35 +16,41 @@ use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Flags, Text};
 
-/// The channel that one-off commands name, which are not stored (semantics 4.11.4).
+/// ID of the channel that carries commands that are not stored (semantics 4.11.4).
 pub(crate) const ONLINE_COMMANDS: &str = "systemcmdonline";
 
-/// What a back end remembers.
+/// The state of one simulated backend.
 #[derive(Clone, Debug)]
 pub struct BackendState {
+    /// Source of the backend's random choices.
     pub rng: Rng,
+    /// The groups of the backend's population.
     pub channels: Vec<ChannelIx>,
+    /// The users of the backend's population.
     pub users: Vec<UserIx>,
-    /// Changes that it may take back, with the logs they look at.
+    /// Requests that undo earlier changes, each with the channel logs that it reads.
     undo_stack: Vec<(ApiRequest, Vec<ChannelIx>)>,
-    /// Messages that it may send again.
+    /// Earlier send requests that have a `client_msg_no`. The backend may send the last one again.
     sent_requests: Vec<(ApiRequest, IntentIx)>,
-    /// Messages that it adds events to.
+    /// Streamed messages to which the backend is still appending events.
     pub open_streams: Vec<super::stream::OpenStream>,
 }
 
 impl BackendState {
+    /// Creates a backend that manages `channels` and `users`.
     #[must_use]
     pub const fn new(rng: Rng, channels: Vec<ChannelIx>, users: Vec<UserIx>) -> Self {
         Self { rng, channels, users, undo_stack: Vec::new(), sent_requests: Vec::new(), open_streams: Vec::new() }
     }
 }
 
+/// Returns the key under which the flags and lists of a user are stored.
 fn user_channel_key(uid: &Text) -> ChannelKey {
     ChannelKey { id: uid.clone(), kind: t::PERSON }
 }
 
 impl<M: SimStateMachine> World<M> {
+    /// Runs one random action of backend `index` and schedules the next one.
     pub(crate) fn on_backend_action(&mut self, index: usize) {
         if self.phase != Phase::Active {
             return;
@@ -117,7 +124,8 @@ impl<M: SimStateMachine> World<M> {
         (0..count).map(|_| self.random_user(index).1).collect()
     }
 
-    /// A channel that has members; the two of an agent's channel are its own.
+    /// Picks a random group. Returns `None` if there is none, or if the pick is an agent channel, whose two members are
+    /// fixed.
     fn random_member_channel(&mut self, index: usize) -> Option<(ChannelIx, ChannelKey)> {
         let channel = self.random_channel(index)?;
         let key = self.history.channels[channel as usize].key.clone();
@@ -130,14 +138,15 @@ impl<M: SimStateMachine> World<M> {
         let logs = self.logs_of(channel);
         let build_request = |change| ApiRequest::ChangeList { channel: key.clone(), list, change };
         let (add, remove) = (build_request(ListChange::Add(uids.clone())), build_request(ListChange::Remove(uids)));
-        // Members mostly leave first, so that somebody misses them; others are put on a list first.
+        // Members are usually removed first and added back by the undo, so that users miss messages in between. On the
+        // other lists, users are usually added first.
         let should_add = self.backends[index].rng.chance(if list == ListKind::Members { 300 } else { 700 });
         let (request, undo) = if should_add { (add, remove) } else { (remove, add) };
         self.backends[index].undo_stack.push((undo, logs.clone()));
         self.call(request, false, logs);
     }
 
-    /// Members change right behind something that went wrong.
+    /// Changes the members of a random group. Scheduled shortly after an injected load error.
     pub(crate) fn change_random_members(&mut self) {
         if self.phase == Phase::Active && !self.backends.is_empty() {
             let index = self.rng.clients.index(self.backends.len());
@@ -145,6 +154,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Replaces the member list of a random group with a random subset of the users.
     fn set_members(&mut self, index: usize) {
         let Some((channel, key)) = self.random_member_channel(index) else { return };
         let share = self.backends[index].rng.below(1001) as u32;
@@ -155,7 +165,7 @@ impl<M: SimStateMachine> World<M> {
                 uids.push(self.history.users[user as usize].clone());
             }
         }
-        // Now and then so many that one command cannot hold them.
+        // Sometimes add more uids than one slot command can hold, so that the server has to stage the list.
         if self.backends[index].rng.chance(60) {
             let uids_per_command = self.history.page_sizes.command_uids;
             uids.extend(
@@ -297,7 +307,7 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos }, false, vec![channel]);
     }
 
-    /// A new message of the API; none has a client_seq.
+    /// Records the intent of a new message that is sent through the API. Such messages have no `client_seq`.
     pub(super) fn add_api_intent(
         &mut self,
         from: &Text,
@@ -322,14 +332,15 @@ impl<M: SimStateMachine> World<M> {
         ix
     }
 
-    /// Now and then a message is judged by its sender's rights, or is for some only: what the request says of that.
+    /// Randomly enables the permission check or restricts the message to an audience. Records the choice in `intent`
+    /// and returns a request in which only these options are set.
     pub(super) fn random_send_options(&mut self, index: usize, intent: IntentIx) -> SendRequest {
         let (config, i, rng) =
             (&self.scenario.backends[index], &self.history.intents[intent as usize], &mut self.backends[index].rng);
         let is_person = i.channel.is_none_or(|c| self.history.channels[c as usize].key.kind == t::PERSON);
         let check = rng.chance(config.check_permissions);
         let has_audience = !is_person && !i.flags.sync_once() && rng.chance(config.audience);
-        // The server refuses both at once.
+        // The server rejects a request that has both options.
         let check = check && !has_audience;
         let subscribers = if has_audience { self.random_uids(index) } else { Vec::new() };
         let audience: Vec<UserIx> = subscribers.iter().map(|uid| self.history.intern_user(uid)).collect();
@@ -339,6 +350,7 @@ impl<M: SimStateMachine> World<M> {
         SendRequest { subscribers, check, ..SendRequest::default() }
     }
 
+    /// Makes an API call that sends `intent`. Returns the index of the call, or `None` if no node is available.
     pub(super) fn call_with_intent(&mut self, request: ApiRequest, intent: IntentIx) -> Option<usize> {
         let log = self.history.intents[intent as usize].channel;
         let call = self.call(request, false, log.into_iter().collect())?;
@@ -359,7 +371,7 @@ impl<M: SimStateMachine> World<M> {
         let from = if self.backends[index].rng.chance(400) { Text::from_static(channel::SYSTEM_UID) } else { sender };
         let group = self.random_channel(index).filter(|_| self.backends[index].rng.chance(600));
         let channel = match group {
-            // Nobody but its two parties can name an agent's channel.
+            // Only the two participants of an agent channel can address it.
             Some(c) if self.history.channels[c as usize].key.kind != t::AGENT => c,
             _ => {
                 let (a, b) = (self.history.intern_user(&from), self.history.intern_user(&to));
@@ -409,7 +421,7 @@ impl<M: SimStateMachine> World<M> {
         self.call_with_intent(ApiRequest::SendBatch { from_uid: from, subscribers, flags, payload }, first);
     }
 
-    /// A command to exactly these.
+    /// Sends a command to an explicit list of random users.
     fn api_send_command(&mut self, index: usize, config: &Backend) {
         let mut subscribers = self.random_uids(index);
         subscribers.sort_unstable();
@@ -440,11 +452,12 @@ impl<M: SimStateMachine> World<M> {
         self.call_with_intent(request, intent);
     }
 
+    /// Logs out the devices of a random user that have one device flag.
     fn quit_devices(&mut self, index: usize) {
         let (user, uid) = self.random_user(index);
         let flag = self.devices.iter().find(|d| d.user == user).map_or(0, |d| d.flag);
         self.call(ApiRequest::QuitDevices { uid, flags: vec![flag] }, false, Vec::new());
-        // Sooner or later its user logs in again.
+        // Issue a new token later, so that the user can log in again.
         let token = Text::from(format!("again {}", self.history.calls.len()));
         self.schedule(SEC, Event::SetToken { index: self.pending_tokens.len() as u32 });
         self.pending_tokens.push((user, flag, token));
@@ -457,11 +470,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Clears all flags of `channel`, and retries until the call completes.
     pub(super) fn lift_ban(&mut self, channel: ChannelKey) {
         self.call_until_done(ApiRequest::SetChannel { channel, flags: ChannelFlags::default() }, Vec::new(), 100 * MS);
     }
 
-    /// The run calms down: who was banned may connect again, whoever has no token gets one.
+    /// Allows all users to log in again during recovery: lifts all bans on users and person channels, and issues
+    /// missing tokens.
     pub(crate) fn restore_logins(&mut self) {
         let mut banned: Vec<ChannelKey> = Vec::new();
         for call in &self.history.calls {
@@ -476,7 +491,8 @@ impl<M: SimStateMachine> World<M> {
         for channel in banned {
             self.lift_ban(channel);
         }
-        // A visitor needs none until one of their devices is given one; then the others wait for theirs.
+        // A visitor needs no token until one of the visitor's devices gets one. After that, the other devices need
+        // tokens too.
         let has_token = |d: &Device| !d.is_impostor && !d.token.is_empty();
         let users_with_token: Vec<UserIx> = self.devices.iter().filter(|d| has_token(d)).map(|d| d.user).collect();
         let needs_token = |d: &&Device| !d.is_impostor && d.token.is_empty() && users_with_token.contains(&d.user);

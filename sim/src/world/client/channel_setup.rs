@@ -1,5 +1,7 @@
-//! Channels with members, as the back end makes them when the run begins; and what it takes back when the run calms down. Each call is
-//! made until it is done.
+//! Creates the groups of a scenario at the start of a run.
+//!
+//! Also implements API calls that are retried until they complete. Group creation uses them, and so does the lifting of
+//! bans during recovery.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, World};
@@ -12,22 +14,27 @@ use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::Text;
 
-/// A call that is made again until it is done.
+/// An API call that is retried until it succeeds or is rejected as invalid.
 #[derive(Clone, Debug)]
 pub struct RetriedCall {
     request: ApiRequest,
+    /// Channels whose logs the call may read.
     channels: Vec<ChannelIx>,
+    /// Index of the latest attempt in `History::calls`. `None` if no attempt was made yet, or if no node was available.
     call: Option<usize>,
+    /// `true` once the call has a final response.
     pub done: bool,
 }
 
 impl<M: SimStateMachine> World<M> {
+    /// Makes an API call after `delay` nanoseconds, and retries it until it succeeds or is rejected as invalid.
     pub(crate) fn call_until_done(&mut self, request: ApiRequest, channels: Vec<ChannelIx>, delay: u64) {
         let index = self.retried_calls.len() as u32;
         self.retried_calls.push(RetriedCall { request, channels, call: None, done: false });
         self.schedule(delay, Event::PollRetriedCall { index });
     }
 
+    /// Checks the latest attempt of a retried call, and starts another attempt if it failed.
     pub(crate) fn poll_retried_call(&mut self, index: u32) {
         let retried = &self.retried_calls[index as usize];
         let call = retried.call.map(|c| &self.history.calls[c]);
@@ -36,7 +43,7 @@ impl<M: SimStateMachine> World<M> {
                 self.schedule(500 * MS, Event::PollRetriedCall { index });
                 return;
             }
-            // A refusal that names a broken rule is final.
+            // An invalid request cannot succeed on a retry.
             if matches!(&c.response, Some(ApiResponse::Done))
                 || matches!(&c.response, Some(ApiResponse::Refused(wukong_core::error::Refusal::Invalid(_))))
             {
@@ -50,7 +57,7 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(SEC, Event::PollRetriedCall { index });
     }
 
-    /// The channels of a `groups` line; their users speak in them.
+    /// Creates the channels of one `groups` line of the scenario, and lets the devices of its population send to them.
     pub(crate) fn create_groups(&mut self, line: usize, g: &Groups) {
         let mut rng = Rng::fork(self.scenario.seed, "groups", line as u64);
         let users: Vec<UserIx> = (0..self.scenario.populations[g.population as usize].users)
@@ -83,18 +90,20 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The log of a channel, and that of its commands: what a change of its members looks at.
+    /// Returns the channel and its command channel. A membership change reads both logs.
     pub(crate) fn logs_of(&mut self, channel: ChannelIx) -> Vec<ChannelIx> {
         vec![channel, self.history.intern_command_channel(channel)]
     }
 
+    /// Returns the key of group `n` of a `groups` line, and the users that are named in its ID.
     fn group_key(&self, kind: u8, line: usize, n: u32, a: UserIx, b: UserIx) -> (ChannelKey, Vec<UserIx>) {
         let uid = |u: UserIx| &self.history.users[u as usize];
         let (id, users) = match kind {
             t::CUSTOMER_SERVICE => (format!("{}|desk{line}x{n}", uid(a)), vec![a]),
             t::COMMUNITY_TOPIC => (format!("com{line}@topic{n}"), Vec::new()),
             t::VISITORS => (uid(a).to_string(), vec![a]),
-            // Of the two orders the one that is not the id of the pair's own channel, so that no two channels share an id here.
+            // Choose the order of the uids that differs from the ID of their person channel, so that channel IDs stay
+            // unique in the simulation.
             t::AGENT => {
                 let (a, b) = if *channel::compose(uid(a), uid(b)) == *format!("{}@{}", uid(a), uid(b)) {
                     (b, a)

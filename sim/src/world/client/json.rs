@@ -1,4 +1,5 @@
-//! Devices that speak JSON-RPC: the ids of their requests, what they break, and what they are told, as the frames it stands for.
+//! Support for devices that use JSON-RPC: request IDs, malformed requests, and the conversion of server replies into
+//! the equivalent binary frames.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
@@ -9,11 +10,15 @@ use wukong_core::Transport;
 use wukong_proto::jsonrpc::{Reply, ReplyBody, parse_reply};
 use wukong_proto::{ConnAck, Frame, ReasonCode, SendAck, Text};
 
+/// ID of every `connect` request, as JSON text.
 pub const CONNECT_ID: Text = Text::from_static("\"connect\"");
+/// ID of every `ping` request, as JSON text.
 pub const PING_ID: Text = Text::from_static("\"ping\"");
+/// ID of every `disconnect` request, as JSON text.
 pub const DISCONNECT_ID: Text = Text::from_static("\"bye\"");
 
-/// Breaks of the protocol. Each is answered with one error; the last one closes, and over TCP all do (wire-protocol 9.4).
+/// Requests that violate the protocol. The server responds to each with one error. The last one always closes the
+/// connection; over TCP, all of them do (wire-protocol 9.4).
 const GARBAGE: [&str; 6] = [
     "{garbage}",
     "[]",
@@ -23,7 +28,7 @@ const GARBAGE: [&str; 6] = [
     r#"{"method":"connect","id":7,"params":{}}"#,
 ];
 
-/// The id of a SEND: its client_seq, as a string or as a number.
+/// Returns the request ID of a SEND as JSON text: `client_seq` as a number if it is even, and as a string if it is odd.
 pub fn send_request_id(client_seq: u32) -> Text {
     Text::from(if client_seq.is_multiple_of(2) { client_seq.to_string() } else { format!("\"{client_seq}\"") })
 }
@@ -39,10 +44,14 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// What a document of the server stands for.
+    /// Converts a JSON document from the server into the equivalent frame. Returns `None` for an expected error
+    /// response, and for an invalid document, which is recorded as a protocol violation.
     pub(crate) fn decode_json_reply(&mut self, conn: ConnIx, document: &Bytes) -> Option<Frame> {
         let Ok(Reply { id, body }) = parse_reply(document) else {
-            self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a document that no server sends" });
+            self.record_event(HistoryEvent::ProtocolViolation {
+                conn,
+                reason: "a JSON document that is not a valid reply",
+            });
             return None;
         };
         let numeric_id = id.trim_matches('"').parse().ok().filter(|n| send_request_id(*n) == id);
@@ -64,7 +73,10 @@ impl<M: SimStateMachine> World<M> {
                 None
             }
             _ => {
-                self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a document that answers nothing" });
+                self.record_event(HistoryEvent::ProtocolViolation {
+                    conn,
+                    reason: "a JSON reply that matches no request",
+                });
                 None
             }
         }

@@ -1,5 +1,7 @@
-//! Simulated clients: devices that behave like the published SDKs. They log in, send and receive through the `Session` of the client's
-//! crate; what that does not write (JSON-RPC, broken rules, acknowledgements kept for later) they encode themselves.
+//! Simulated clients: devices that behave like the published SDKs, and application backends.
+//!
+//! Devices log in, send and receive through the `Session` of the client crate. They encode frames themselves where
+//! `Session` has no support: JSON-RPC, deliberate protocol violations and delayed acknowledgements.
 
 pub mod actor;
 pub mod backend;
@@ -16,61 +18,73 @@ use wukong_check::history::{ChannelIx, ConnIx, IntentIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_proto::Text;
 
-/// Where a device is.
+/// The connection state of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceState {
-    /// Not connected; `wanted` says whether it will come back by itself.
+    /// Not connected. The device reconnects if `Device::wants_connection` is set.
     Disconnected,
-    /// CONNECT is on its way.
+    /// The connection is open, but the device has not received a successful CONNACK yet.
     Connecting(ConnIx),
+    /// Logged in on this connection.
     Active(ConnIx),
 }
 
-/// One device of a user.
+/// A simulated device of a user.
 #[derive(Clone, Debug)]
 pub struct Device {
+    /// The user that the device logs in as.
     pub user: UserIx,
+    /// Device ID sent in CONNECT.
     pub id: Text,
+    /// Device flag sent in CONNECT: 0 for app, 1 for web, 2 for PC.
     pub flag: u8,
+    /// Protocol version sent in CONNECT.
     pub version: u8,
-    /// It speaks JSON-RPC.
+    /// `true` if the device uses JSON-RPC instead of the binary protocol.
     pub json: bool,
+    /// Token for the next login. Empty if the device has none.
     pub token: Text,
-    /// Shard that accepts its connections; none = any.
+    /// The shard that accepts the device's connections. `None` means a random shard each time.
     pub shard: Option<u8>,
-    /// Generator it belongs to; none = scripted.
+    /// Index of the device's population. `None` for a device that is driven by the scenario's `step` lines.
     pub population: Option<usize>,
+    /// Users to whom the device sends direct messages.
     pub peers: Vec<UserIx>,
-    /// Channels with members that it speaks in, whether it may or not.
+    /// Groups to which the device sends messages, even if it has no permission.
     pub groups: Vec<ChannelIx>,
+    /// The current connection state.
     pub state: DeviceState,
-    /// It wants to be connected.
+    /// `true` if the device reconnects whenever it is disconnected.
     pub wants_connection: bool,
-    /// Connections that ended or could not be opened since it was last let in.
+    /// Number of connections that ended or could not be opened since the last successful login.
     pub connect_failures: u32,
-    /// It belongs to somebody else than its user, whose tokens it does not have.
+    /// `true` if the device tries to log in as `user` without having a valid token.
     pub is_impostor: bool,
+    /// `true` if the device sends a PING every 60 seconds during the active phase.
     pub sends_pings: bool,
-    /// Share of RECVs acknowledged at once, per mille.
+    /// Fraction of RECVs that the device acknowledges immediately, in per mille.
     pub ack_share: u32,
+    /// Source of the device's random choices.
     pub rng: Rng,
-    /// Which of the world's key pairs it uses.
+    /// Index of the device's key pair in `World::key_pairs`.
     pub key_pair_index: usize,
-    /// Intents by client_seq (the first is 1).
+    /// All intents that the device has sent, indexed by `client_seq - 1`.
     pub sent_intents: Vec<IntentIx>,
-    /// Not yet answered, by client_seq as text: the JavaScript SDK repeats them in that order.
+    /// SENDs without a SENDACK. The key is `client_seq` as a string, because the JavaScript SDK resends them in that
+    /// order.
     pub pending: BTreeMap<String, IntentIx>,
-    /// Refused for a passing reason, to be sent again.
+    /// Number of scheduled retries of SENDs that were rejected with a transient error.
     pub pending_resends: u32,
-    /// Highest seq received per channel id as the client sees it.
+    /// Highest received seq for each channel, keyed by the channel ID that the client sees.
     pub last_received_seqs: BTreeMap<Text, u64>,
-    /// Messages not acknowledged yet.
+    /// Message ID and seq of each received message whose RECVACK is being withheld.
     pub unacked: Vec<(i64, u64)>,
-    /// Distinguishes wake-ups of an earlier life from current ones.
+    /// Timer events with a different generation are stale and are ignored.
     pub timer_generation: u32,
-    /// Its population has scripts.
+    /// `true` if the device's population follows scripts instead of acting randomly.
     pub is_scripted: bool,
-    /// What it will say then; and what it has read then, by `client_msg_no`.
+    /// The remaining steps of the device's script.
     pub script: VecDeque<script::ScriptStep>,
+    /// The `client_msg_no` of each received message. Only scripted devices record them.
     pub received_msg_nos: BTreeSet<Text>,
 }

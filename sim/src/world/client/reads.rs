@@ -1,4 +1,5 @@
-//! Calls of the API, and those that a client's application makes through its back end: syncs of messages, conversations, commands.
+//! Makes API calls, including the message, conversation and command syncs that a client application requests through
+//! its backend.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Phase, World};
@@ -9,7 +10,11 @@ use wukong_core::ids::{CallId, channel, channel_type};
 use wukong_proto::Text;
 
 impl<M: SimStateMachine> World<M> {
-    /// A call of the business backend; none when the node is down.
+    /// Makes an API call at a random running node. Returns the index of the call in `History::calls`, or `None` if no
+    /// node is available.
+    ///
+    /// If `any_shard` is set, the call goes to a random shard instead of the request's target shard. `channels` lists
+    /// the channels that the call may read; their seq bounds are recorded for the oracles.
     pub(crate) fn call(&mut self, request: ApiRequest, any_shard: bool, channels: Vec<ChannelIx>) -> Option<usize> {
         let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) else {
             if let ApiRequest::SetToken { uid, token, device_flag, .. } = request {
@@ -21,7 +26,8 @@ impl<M: SimStateMachine> World<M> {
         Some(self.call_at(n, request, any_shard, channels))
     }
 
-    /// The same at a node that runs.
+    /// Makes an API call at node `n`, which must be running, and returns the index of the call. See `call` for the
+    /// other arguments.
     pub(crate) fn call_at(
         &mut self,
         n: usize,
@@ -73,7 +79,8 @@ impl<M: SimStateMachine> World<M> {
         self.sync_messages(user, channel, query, any_shard);
     }
 
-    /// A conversation sync as applications make it: from nothing, of what is unread, or with what the client holds.
+    /// Builds a random conversation sync as an application would: a full sync, or one that is filtered, paged, or based
+    /// on the seqs that the client already has.
     fn random_conversation_sync(&mut self, device: u32) -> ConversationSync {
         let d = &mut self.devices[device as usize];
         let msg_count = d.rng.between(1, 4) as i64;
@@ -100,7 +107,7 @@ impl<M: SimStateMachine> World<M> {
         query
     }
 
-    /// A message sync of a channel as a user names it.
+    /// Requests a message sync of `channel` on behalf of `user`.
     pub(crate) fn sync_messages(&mut self, user: UserIx, channel: ChannelIx, query: MessageSync, any_shard: bool) {
         let locator = self.channel_locator(user, channel);
         let request = ApiRequest::MessageSync(MessageSync {
@@ -112,7 +119,7 @@ impl<M: SimStateMachine> World<M> {
         self.call(request, any_shard, vec![channel]);
     }
 
-    /// How a back end names a channel on behalf of a user.
+    /// Returns the locator with which a backend addresses `channel` on behalf of `user`.
     pub(crate) fn channel_locator(&self, user: UserIx, channel: ChannelIx) -> ChannelLocator {
         let c = &self.history.channels[channel as usize];
         let client_channel_id = self.history.client_channel_id(channel, user);
@@ -122,7 +129,7 @@ impl<M: SimStateMachine> World<M> {
         ChannelLocator { login_uid: self.history.users[user as usize].clone(), channel_id, channel_type: c.key.kind }
     }
 
-    /// Channels, not those of commands, that a user may have a row of.
+    /// Returns the channels for which `user` may have a membership row, excluding command channels.
     pub(crate) fn channels_of(&self, user: UserIx) -> Vec<ChannelIx> {
         self.history.channels_of(user, false)
     }
@@ -141,7 +148,7 @@ impl<M: SimStateMachine> World<M> {
         self.call(ApiRequest::CommandSync { uid, limit }, false, logs);
     }
 
-    /// Whoever reads a list page by page asks for the next one.
+    /// Requests the next page if `call` was a paged list read that may have more entries.
     pub(super) fn request_next_page(&mut self, call: usize) {
         let c = &self.history.calls[call];
         let next_request = match (&c.request, &c.response) {
@@ -161,7 +168,8 @@ impl<M: SimStateMachine> World<M> {
         self.call(next_request, false, channels);
     }
 
-    /// What an application does with its commands: it takes them, and says so most of the time.
+    /// Handles the response to a command sync or a command ack. Received commands are usually acknowledged. After the
+    /// active phase, sync and ack repeat until no commands are left.
     pub(super) fn on_commands_response(&mut self, call: usize) {
         let c = &self.history.calls[call];
         let recovering = self.phase > Phase::Active;

@@ -1,4 +1,4 @@
-//! What devices do when something arrives, or when their connection is lost.
+//! Reactions of simulated clients to received frames, lost connections and finished API calls.
 
 use super::DeviceState;
 use crate::state_machine::SimStateMachine;
@@ -26,7 +26,7 @@ impl<M: SimStateMachine> World<M> {
                 Frame::SendAck(ack) => self.on_send_ack(device, &ack),
                 Frame::Recv(recv) => self.on_recv(device, conn, &recv),
                 Frame::Disconnect(d) if d.reason == ReasonCode::CONNECT_KICK => {
-                    // Kicked clients do not come back by themselves.
+                    // A kicked client does not reconnect automatically.
                     self.devices[device as usize].wants_connection = false;
                     self.coverage.kicked += 1;
                 }
@@ -44,10 +44,10 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         (d.state, d.connect_failures) = (DeviceState::Active(conn), 0);
-        // The JavaScript SDK repeats everything unanswered, in the order of the numbers as text.
+        // The JavaScript SDK resends all unacknowledged messages, ordered by `client_seq` as a string.
         let mut resends: Vec<_> = d.pending.values().copied().collect();
         if d.is_scripted {
-            // What is stored in the end must not depend on what was unanswered.
+            // Use numeric order, so that the final log does not depend on which messages were unacknowledged.
             resends.sort_by_key(|intent| self.history.intents[*intent as usize].client_seq);
         }
         let ping_delay = d.rng.below(60 * SEC);
@@ -66,13 +66,13 @@ impl<M: SimStateMachine> World<M> {
         let is_retryable = !i.msg_no.is_empty() && matches!(i.defect, SendDefect::None);
         if transient && is_retryable && (self.phase > Phase::Active || d.rng.chance(700)) {
             d.pending_resends += 1;
-            // The more waits, the longer the application does.
+            // The backoff grows with the number of pending messages.
             let delay = d.rng.between(SEC, 4 * SEC) * (1 + d.pending.len() as u64 / 32).min(12);
             self.schedule(delay, Event::Resend { device, intent });
         }
     }
 
-    /// The application tries again with the same key, as a new SEND.
+    /// Retries a message as a new SEND with a new `client_seq` and the same `client_msg_no`.
     pub(crate) fn resend(&mut self, device: u32, intent: IntentIx) {
         let d = &mut self.devices[device as usize];
         d.pending_resends -= 1;
@@ -116,7 +116,7 @@ impl<M: SimStateMachine> World<M> {
         self.add_marker(conn, InputMarker::RecvAck(message_id));
     }
 
-    /// Now and then what was withheld is acknowledged after all.
+    /// Occasionally sends all RECVACKs that the device has withheld.
     pub(crate) fn maybe_send_late_acks(&mut self, device: u32, conn: ConnIx) {
         let d = &mut self.devices[device as usize];
         if d.unacked.is_empty() || !d.rng.chance(100) {
@@ -127,7 +127,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The client's end of a connection is gone.
+    /// Handles the end of a connection on the client side, and schedules a reconnect.
     pub(crate) fn on_client_disconnected(&mut self, conn: ConnIx) {
         let device = self.conns[conn as usize].device;
         let d = &mut self.devices[device as usize];
@@ -138,7 +138,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// A call was answered; a token call that failed or was lost is made again, because devices use the token already.
+    /// Handles an API call that has completed or was lost. A failed `SetToken` call is retried, because the devices
+    /// already use the new token.
     pub(crate) fn on_call_ended(&mut self, call: CallId) {
         use wukong_core::api::{ApiRequest, ApiResponse};
         self.on_commands_response(call.0 as usize);
@@ -149,7 +150,8 @@ impl<M: SimStateMachine> World<M> {
             (&c.request, &c.response)
         {
             let (uid, token, flag): (Text, Text, u8) = (uid.clone(), token.clone(), *device_flag);
-            // A ban that was on its way through another node has arrived behind the call that lifts it, and whom it kicked stays away.
+            // A ban that traveled through another node was applied after the call that lifted it. Lift it again, or the
+            // kicked user could never log in.
             let banned = matches!(c.response, Some(ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN))));
             if banned && self.history.is_cluster() && self.phase == Phase::Recovering {
                 self.lift_ban(person_key(&uid));
@@ -162,6 +164,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Schedules a `SetToken` call in 500 ms.
     pub(crate) fn schedule_set_token(&mut self, user: UserIx, flag: u8, token: Text) {
         let index = self.pending_tokens.len() as u32;
         self.pending_tokens.push((user, flag, token));

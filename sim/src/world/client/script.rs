@@ -1,4 +1,5 @@
-//! Scripts: what each user says and in which order, whatever the timing. Two runs of one scenario can then be compared.
+//! Scripted workloads. A script fixes which messages a user sends and in which order, independently of timing, so that
+//! two runs of one scenario can be compared.
 
 use super::DeviceState;
 use super::send::Draft;
@@ -10,24 +11,25 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Population;
 use wukong_proto::Text;
 
-/// Unanswered SENDs beyond which a device waits.
+/// A device pauses its script while this many SENDs are unacknowledged.
 const PENDING_MAX: usize = 12;
 
-/// One thing that a device does.
+/// One step in the script of a device.
 #[derive(Clone, Debug)]
 pub enum ScriptStep {
-    /// Messages of so many bytes, by their `client_msg_no`.
+    /// Sends a burst of messages. Each entry holds the `client_msg_no`, the channel and the payload size in bytes.
     Send(Vec<(Text, ChannelIx, u32)>),
-    /// Sends a message again when it is acknowledged.
+    /// Waits until the message with this `client_msg_no` is acknowledged, then sends it again.
     Resend(Text),
-    /// Waits until it has read that message.
+    /// Waits until the device has received the message with this `client_msg_no`.
     AwaitRecv(Text),
-    /// Hangs up, whatever is unanswered, and comes back.
+    /// Aborts the connection, even if SENDs are unacknowledged, and reconnects.
     Reconnect,
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// The scripts of a population; of each user the first device follows one, the others listen.
+    /// Generates the scripts of a population. The first device of each user follows a script; the other devices only
+    /// receive.
     pub(crate) fn generate_scripts(&mut self, index: usize, p: &Population) {
         if p.scripted_sends == 0 {
             return;
@@ -71,7 +73,8 @@ impl<M: SimStateMachine> World<M> {
         script
     }
 
-    /// In each channel of two one user after the other: nobody speaks before it has read what came before.
+    /// Generates scripts in which the two users of each person channel alternate. Each user sends only after receiving
+    /// the previous message.
     fn generate_alternating_scripts(&mut self, p: &Population, senders: &[u32]) {
         let pairs: Vec<(u32, u32)> = senders.iter().copied().zip(senders.iter().copied().skip(1)).collect();
         let mut last_msg_nos: Vec<Option<Text>> = vec![None; pairs.len()];
@@ -89,13 +92,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Somebody has not come to the end of its script.
+    /// Returns `true` if any device has script steps left.
     pub(crate) fn has_unfinished_script(&self) -> bool {
         self.devices.iter().any(|d| !d.script.is_empty())
     }
 
+    /// Runs the next step of the device's script, unless that step has to wait.
     pub(super) fn run_script_step(&mut self, device: u32, conn: ConnIx) {
-        // Nobody begins before everybody is there, and the channels have their members.
+        // Scripts start only when all devices are logged in and all groups have their members.
         self.scripts_started |= self.retried_calls.iter().all(|call| call.done)
             && self.devices.iter().all(|d| matches!(d.state, DeviceState::Active(_)));
         let can_proceed = self.scripts_started

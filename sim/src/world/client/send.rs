@@ -1,4 +1,5 @@
-//! What devices say: messages to one another, to groups, commands, and what must be refused.
+//! Generates and encodes the SENDs of simulated devices: direct messages, group messages, commands, and invalid
+//! messages that the server must reject.
 
 use super::json::send_request_id;
 use crate::state_machine::SimStateMachine;
@@ -14,21 +15,26 @@ use wukong_core::limits;
 use wukong_proto::jsonrpc::put_send;
 use wukong_proto::{Flags, Send, Setting, Text, encode_send};
 
-/// Ids that no client may name, with any type (wire-protocol 10, semantics 4.2.9).
+/// Channel IDs that clients must not use with any channel type (wire-protocol 10, semantics 4.2.9).
 const INVALID_CHANNEL_IDS: [&str; 7] = ["a@b", "x____cmd", "systemcmdonline", "____manager", "____device", "", "a#b"];
 const INVALID_CHANNEL_TYPES: [u8; 1] = [0];
 
-/// A message to be.
+/// The parameters of a message, before it is recorded as an `Intent`.
 #[derive(Clone, Debug, Default)]
 pub struct Draft {
-    /// The channel itself, also for a command.
+    /// The target channel. For a command, this is the base channel, not the command channel.
     pub channel: Option<ChannelIx>,
-    /// Its key; a number is given to a message without one.
+    /// The `client_msg_no`. If `None`, a unique one is generated.
     pub msg_no: Option<Text>,
+    /// `true` to send the message with an empty `client_msg_no`.
     pub omit_msg_no: bool,
+    /// Payload size in bytes.
     pub bytes: u32,
+    /// The deliberate error in the SEND, if any.
     pub defect: SendDefect,
+    /// Header flags of the SEND.
     pub flags: Flags,
+    /// Lifetime of the message in seconds. 0 means that it never expires.
     pub expire: u32,
 }
 
@@ -51,14 +57,14 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// The application forgot that it was told.
+    /// Resends a message that was already acknowledged, like an application that lost the SENDACK.
     fn resend_acked(&mut self, device: u32) {
         let d = &mut self.devices[device as usize];
-        // What was refused comes again by itself.
+        // Do not interfere with a scheduled retry of a rejected message.
         if d.sent_intents.is_empty() || d.pending_resends > 0 {
             return;
         }
-        // Mostly of something recent, which may not be on every disk yet.
+        // Prefer a recent message, which may not be on every disk yet.
         let first_candidate = if d.rng.chance(700) { d.sent_intents.len().saturating_sub(3) } else { 0 };
         let intent = *d.rng.pick(&d.sent_intents[first_candidate..]);
         let i = &self.history.intents[intent as usize];
@@ -82,14 +88,14 @@ impl<M: SimStateMachine> World<M> {
         }
         let defect = random_defect(rng, p);
         let omit_msg_no = rng.chance(p.no_msg_no);
-        // JSON-RPC has no signature, and its messages always have a number.
+        // JSON-RPC has no signature, and its messages always have a `client_msg_no`.
         let (defect, omit_msg_no) = match defect {
             SendDefect::Signature | SendDefect::Size if d.json => (SendDefect::None, false),
             defect => (defect, omit_msg_no && !d.json),
         };
         let bytes = rng.between(8, u64::from(p.payload.max(8))) as u32;
         let bytes = if defect == SendDefect::Size { limits::PAYLOAD_MAX as u32 + 1 } else { bytes };
-        // Commands are taken one by one until the last: none of them may vanish.
+        // Commands must not expire, because clients are expected to fetch every one of them.
         let never_expires = flags.sync_once() || !rng.chance(p.expire);
         let expire = if never_expires { 0 } else { rng.between(1, 20) as u32 };
         let user = d.user;
@@ -97,7 +103,7 @@ impl<M: SimStateMachine> World<M> {
         Draft { channel, msg_no: None, omit_msg_no, bytes, defect, flags, expire }
     }
 
-    /// A new message of a device.
+    /// Records `draft` as a new intent of the device and assigns its `client_seq`. Does not send it.
     pub(crate) fn add_intent(&mut self, device: u32, mut draft: Draft) -> IntentIx {
         let ix = self.history.intents.len() as IntentIx;
         let d = &self.devices[device as usize];
@@ -105,7 +111,7 @@ impl<M: SimStateMachine> World<M> {
         let mut msg_no = draft.msg_no.take().unwrap_or_else(|| Text::from(format!("m{ix}")));
         let mut log = None;
         if draft.defect == SendDefect::Conflict {
-            // The key and the channel of something sent before.
+            // Reuse the `client_msg_no` and the channel of an earlier message.
             let intents = &self.history.intents;
             let earlier = d.sent_intents.iter().rev().map(|i| &intents[*i as usize]);
             let is_stored_with_msg_no =
@@ -115,7 +121,8 @@ impl<M: SimStateMachine> World<M> {
                     msg_no = e.msg_no.clone();
                     log = e.channel;
                     draft.flags = e.flags;
-                    // It is stored if the earlier one is not, and no command expires (see `draft`).
+                    // This message is stored if the earlier one was not, and commands must not expire (see
+                    // `random_draft`).
                     draft.expire = if e.flags.sync_once() { 0 } else { draft.expire };
                 }
                 None => draft.defect = SendDefect::None,
@@ -130,7 +137,7 @@ impl<M: SimStateMachine> World<M> {
                 draft.channel.map(|c| if draft.flags.sync_once() { self.history.intern_command_channel(c) } else { c })
             }
         };
-        // The codec of old clients knows no lifetime.
+        // Protocol versions below 3 have no `expire` field.
         let d = &mut self.devices[device as usize];
         let expire = if d.version < 3 { 0 } else { draft.expire };
         d.sent_intents.push(ix);
@@ -151,7 +158,7 @@ impl<M: SimStateMachine> World<M> {
         ix
     }
 
-    /// The id and type that a SEND of an intent carries.
+    /// Returns the channel ID and channel type to put into the SEND for an intent.
     fn send_target(&mut self, i: &Intent) -> (Text, u8) {
         let rng = &mut self.devices[i.device as usize].rng;
         match (i.defect, i.channel) {
@@ -160,7 +167,8 @@ impl<M: SimStateMachine> World<M> {
             (_, Some(c)) => {
                 let origin = self.history.origin(c);
                 let channel = &self.history.channels[origin as usize];
-                // An agent names the pair, its user only the agent (semantics 4.2.3); so does whoever is neither.
+                // The user of an agent channel addresses it by the agent's uid (semantics 4.2.3). All other senders,
+                // including the agent, use the full channel ID.
                 let is_agent = channel.key.kind == channel_type::AGENT && channel.users.first() != Some(&i.from);
                 let id = if is_agent { channel.key.id.clone() } else { self.history.client_channel_id(origin, i.from) };
                 (id, channel.key.kind)
@@ -168,10 +176,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Encodes a SEND of an intent on an active connection.
+    /// Encodes the SEND for `intent` into the client buffer of `conn`. The caller flushes the buffer.
     pub(crate) fn send(&mut self, device: u32, conn: ConnIx, intent: IntentIx, unencrypted: bool) {
         let i = self.history.intents[intent as usize].clone();
-        debug_assert_ne!(i.device, BACKEND, "a message of the API is no SEND");
+        debug_assert_ne!(i.device, BACKEND, "an API message cannot be sent as a SEND frame");
         let d = &self.devices[device as usize];
         let (version, json) = (d.version.min(6), d.json);
         let (channel_id, channel_type) = self.send_target(&i);
@@ -219,7 +227,8 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.oversized += u64::from(i.defect == SendDefect::Size);
     }
 
-    /// Somebody says more at once than may be unanswered on a connection.
+    /// Makes a random logged-in device send `count` messages of `bytes` bytes at once, to exceed the limit on
+    /// unacknowledged SENDs per connection.
     pub(crate) fn flood(&mut self, count: u32, bytes: u32) {
         let active_conn = |d: &super::Device| match d.state {
             super::DeviceState::Active(conn) if !d.is_impostor && d.population.is_some() => Some(conn),
@@ -241,12 +250,13 @@ impl<M: SimStateMachine> World<M> {
         self.flush_to_server(conn);
     }
 
-    /// When everything has calmed down each connected device says one thing more, and must be told what became of it (INV-50).
+    /// Makes each logged-in device send one more message after recovery. Each of these messages must get a SENDACK
+    /// (INV-50).
     pub(crate) fn send_probes(&mut self) {
         for device in 0..self.devices.len() as u32 {
             let d = &self.devices[device as usize];
             let super::DeviceState::Active(conn) = d.state else { continue };
-            // The end of a script is the last word.
+            // A scripted device must not send anything after the end of its script.
             if d.is_impostor || d.is_scripted {
                 continue;
             }

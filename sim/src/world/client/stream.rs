@@ -1,7 +1,8 @@
-//! A back end that writes messages while they are read: it begins one, adds events to several of its keys, and ends it; now and then it
-//! repeats itself, or has two events under way at once.
+//! The backend workload for streamed messages. A backend sends a message, appends events to several of its lanes, and
+//! finishes it. Sometimes it resends an event, or has two events in flight at once.
 //!
-//! Each delta is a token of its own in the text, `[n]`, each snapshot begins one anew with `(n)`; n is the call that first said it.
+//! Each delta appends a unique token `[n]` to the text, and each snapshot replaces the text with `(n)`. Here `n` is the
+//! index of the call that first sent the event.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
@@ -13,22 +14,25 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::{channel, channel_type as t};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
-/// Messages that one back end writes at once.
+/// Maximum number of messages that one backend streams at the same time.
 const OPEN_STREAMS_MAX: usize = 3;
 
-/// A message that is being written.
+/// A streamed message to which a backend is still appending events.
 #[derive(Clone, Debug)]
 pub struct OpenStream {
-    /// Its events have all of this in common.
+    /// The fields that all events of the message have in common.
     base: EventRequest,
-    /// The call that sent it, and the last event's.
+    /// Index of the call that sent the message. `None` if no node was available.
     send_call: Option<usize>,
+    /// Index of the call that sent the latest event, if any.
     last_event_call: Option<usize>,
-    /// It has an audience.
+    /// `true` if the message is restricted to an audience.
     has_audience: bool,
 }
 
 impl<M: SimStateMachine> World<M> {
+    /// Takes one random step for backend `index`: starts a stream, or appends, resends or reads the events of an open
+    /// one.
     pub(super) fn continue_stream(&mut self, index: usize) {
         let open_count = self.backends[index].open_streams.len();
         if open_count == 0 || (open_count < OPEN_STREAMS_MAX && self.backends[index].rng.chance(150)) {
@@ -68,7 +72,7 @@ impl<M: SimStateMachine> World<M> {
             |c| matches!(&self.history.calls[c].response, Some(ApiResponse::Sent(s)) if s.reason == ReasonCode::SUCCESS),
         );
         if stream.has_audience && !is_acked {
-            // Only the answer says that the server knows the audience.
+            // Only a successful response proves that the server knows the audience, so send no events before it.
             if stream.send_call.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost) {
                 self.backends[index].open_streams.remove(stream_index);
             }
@@ -129,7 +133,7 @@ impl<M: SimStateMachine> World<M> {
         self.backends[index].open_streams.push(OpenStream { base, send_call, last_event_call: None, has_audience });
     }
 
-    /// Somebody who was away asks what became of it.
+    /// Reads the events of a streamed message, like a client that was offline.
     fn sync_events(&mut self, index: usize, base: EventRequest) {
         let after_seq = self.backends[index].rng.below(4);
         let query = EventSync {

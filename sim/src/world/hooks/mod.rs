@@ -1,4 +1,5 @@
-//! Receivers, checkers and their operator as a part of the world. They know the core by its calls and its API alone.
+//! Simulated hook receivers, interceptors and their operator. They interact with the core only through hook calls and
+//! the API.
 
 mod operator;
 mod receiver;

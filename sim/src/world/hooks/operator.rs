@@ -1,4 +1,7 @@
-//! The operator: lists dead letters, shows, retries and drops some; in the end mends the receivers and waits until all is told.
+//! A simulated operator who manages dead letters.
+//!
+//! During the run, the operator lists dead letters and shows, retries or drops them. At the end, the operator repairs
+//! the receivers and waits until all hook events are delivered.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
@@ -11,34 +14,37 @@ use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::{DeadLetterId, ShardId, SlotId};
 use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
 
-/// A feed that makes no call for so long, beyond its timeout and its pause, has nothing to tell.
+/// A feed is considered drained if it makes no call for this many nanoseconds beyond its timeout and maximum backoff.
 const FEED_IDLE_MARGIN: u64 = 10 * SEC;
-/// No world owes so much that it takes longer to tell.
+/// Time limit for one drain stage, in nanoseconds. No scenario has a backlog that takes longer to deliver.
 const DRAIN_TIMEOUT: u64 = 3_000 * SEC;
 
-/// What the operator waits for in the end.
+/// The stages of draining the hook feeds at the end of a run, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum DrainStage {
     #[default]
     NotStarted,
-    /// All that poison does not hold back is told.
+    /// Waiting for the delivery of all items that are not blocked by poison items.
     NonPoisonItems,
+    /// The receivers are repaired. Waiting for the delivery of all remaining items.
     AllItems,
+    /// Dead letters are being retried or dropped. Waiting until the feeds are idle again.
     DeadLetterRetries,
+    /// Waiting for the final list of dead letters and for the feed counters.
     FinalListing,
 }
 
-/// See the module.
+/// The state of the simulated operator.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Operator {
     stage: DrainStage,
     stage_started_at: u64,
-    /// Calls without an answer.
+    /// Number of the operator's API calls that have no response yet.
     calls_in_flight: usize,
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// A look while people talk.
+    /// Lists the dead letters and schedules the next listing. Does nothing after the active phase.
     pub(crate) fn on_operator_action(&mut self) {
         if self.phase == Phase::Active {
             self.list_dead_letters();
@@ -53,7 +59,7 @@ impl<M: SimStateMachine> World<M> {
             usize::from(self.call(ApiRequest::Hooks(request), false, Vec::new()).is_some());
     }
 
-    /// Each shard of each node counts for itself.
+    /// Requests the hook state from every shard of every node, because each shard has its own counters.
     fn query_hook_states(&mut self) {
         for n in 0..self.nodes.len() {
             for shard in (0..self.running_shard_count(n)).map(ShardId) {
@@ -68,7 +74,8 @@ impl<M: SimStateMachine> World<M> {
             .for_each(|slot| self.send_hook_request(HookRequest::DeadLetters { slot: SlotId(slot), after: None }));
     }
 
-    /// Takes the end one step further, if it is time; true when it is reached.
+    /// Moves to the next drain stage if the current one is complete. Returns `true` when draining has finished or timed
+    /// out.
     pub(crate) fn advance_hook_drain(&mut self) -> bool {
         let Some(retry_interval_max) = self.scenario.feeds.iter().map(|f| f.timeout.0 + f.max_backoff.0).max() else {
             return true;
@@ -85,7 +92,10 @@ impl<M: SimStateMachine> World<M> {
                 DrainStage::NonPoisonItems
             }
             _ if stage != DrainStage::NotStarted && self.now > stage_started_at + DRAIN_TIMEOUT => {
-                self.report_violation("HOOK", format!("receivers are still called after {} s", DRAIN_TIMEOUT / SEC));
+                self.report_violation(
+                    "HOOK",
+                    format!("receivers are still being called after draining for {} s", DRAIN_TIMEOUT / SEC),
+                );
                 return true;
             }
             DrainStage::NonPoisonItems if idle_for < 2 * (FEED_IDLE_MARGIN + retry_interval_max) => return false,
@@ -115,7 +125,7 @@ impl<M: SimStateMachine> World<M> {
         false
     }
 
-    /// A call of the API is over, perhaps the operator's.
+    /// Handles a finished API call. Ignores calls that the operator did not make.
     pub(crate) fn on_operator_response(&mut self, call: usize) {
         let c = &self.history.calls[call];
         let ApiRequest::Hooks(request) = &c.request else { return };
@@ -128,7 +138,7 @@ impl<M: SimStateMachine> World<M> {
             (request, response) if self.phase == Phase::Checking => {
                 self.report_violation(
                     "DEAD-LETTER",
-                    format!("nothing is wrong, and {request:?} is answered {response:?}"),
+                    format!("{request:?} returned {response:?}, although no fault is active"),
                 );
             }
             _ => {}
@@ -148,23 +158,26 @@ impl<M: SimStateMachine> World<M> {
             (HookRequest::State { .. }, HookReport::State { feeds, .. }) => {
                 feeds.iter().for_each(|f| *self.history.hooks.lost.entry(f.feed).or_default() += f.counts.lost);
             }
-            (_, report) => self.report_violation("DEAD-LETTER", format!("{request:?} is answered {report:?}")),
+            (_, report) => {
+                self.report_violation("DEAD-LETTER", format!("unexpected response to {request:?}: {report:?}"))
+            }
         }
     }
 
+    /// Adds a dead letter to the history. If it is already known, checks that it has not changed.
     fn record_dead_letter(&mut self, id: DeadLetterId, dead_letter: DeadLetter) {
         if let Some(record) = self.history.hooks.dead_letters.get(&id) {
             if record.dead_letter != dead_letter {
                 self.report_violation(
                     "DEAD-LETTER",
-                    format!("{id} was {:?}, and is {dead_letter:?}", record.dead_letter),
+                    format!("dead letter {id} changed from {:?} to {dead_letter:?}", record.dead_letter),
                 );
             }
             return;
         }
         self.coverage.dead_letter_rejected += u64::from(dead_letter.cause == DeadLetterCause::Rejected);
         self.coverage.dead_letter_max_retry_age += u64::from(dead_letter.cause == DeadLetterCause::MaxRetryAge);
-        // Its date tells its age as far as calendars can be trusted.
+        // Derive the age from the timestamp, allowing for clock drift. With clock jumps, the timestamp is unusable.
         let has_clock_jumps = self.scenario.faults.iter().any(|f| f.kind == FaultKind::ClockJump);
         let age = if has_clock_jumps { 0 } else { self.wall_ms(0).saturating_sub(dead_letter.at_ms) * MS };
         let clock_error = 2 * MS + self.now / 1_000_000 * 3 * self.scenario.run.drift.unsigned_abs();
@@ -175,6 +188,7 @@ impl<M: SimStateMachine> World<M> {
             .insert(id, DeadLetterRecord { dead_letter, created_by, retried: None, dropped: false, done: false });
     }
 
+    /// Records a listed dead letter and randomly shows, drops or retries it. The final listing only records it.
     fn handle_dead_letter(&mut self, id: DeadLetterId, dead_letter: DeadLetter) {
         self.record_dead_letter(id, dead_letter);
         if self.operator.stage == DrainStage::FinalListing {

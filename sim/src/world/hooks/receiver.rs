@@ -1,4 +1,4 @@
-//! What receivers and checkers do with a call.
+//! Simulates how hook receivers and interceptors respond to calls, including injected faults and poison items.
 
 use crate::state_machine::SimStateMachine;
 use crate::world::net::global_process_id;
@@ -16,11 +16,12 @@ use wukong_core::api::hooks::{HookCall, HookItem, HookPayload, HookResult, SendC
 use wukong_core::ids::{HookId, Receiver};
 use wukong_proto::ReasonCode;
 
-/// Reasons from here on are those of back ends.
+/// Reason codes from this value upward are defined by backends.
 const CUSTOM_REASON_MIN: u8 = 128;
 
 impl<M: SimStateMachine> World<M> {
-    /// A shard calls. The receiver acts at once, and its answer takes time.
+    /// Handles a hook call from a shard. The receiver processes the call immediately, and its response arrives after a
+    /// delay.
     pub(crate) fn on_hook_call(&mut self, n: usize, shard: u8, id: HookId, call: HookCall) {
         let index = self.history.hooks.exchanges.len();
         let rng = &mut Rng::fork(self.scenario.seed, "hook call", index as u64);
@@ -56,11 +57,11 @@ impl<M: SimStateMachine> World<M> {
         let (process, hooks) = (global_process_id(n, incarnation), &mut self.history.hooks);
         hooks.exchanges.push(HookExchange { process, shard, at: self.now, call, accepted, poison, result: None });
         if hooks.in_flight.insert((process, shard, id), index).is_some() {
-            self.report_violation("HOOK", format!("two calls have the id {}", id.0));
+            self.report_violation("HOOK", format!("two hook calls in flight have the same ID {}", id.0));
         }
     }
 
-    /// A shard is about to read this.
+    /// Records hook results and closed connections in the hook history, just before a shard handles `input`.
     pub(crate) fn observe_hook_input(&mut self, n: usize, shard: u8, input: &Input) {
         let (process, hooks) = (global_process_id(n, self.incarnation(n)), &mut self.history.hooks);
         match input {
@@ -76,7 +77,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Whether a message may have this payload: its sender's or a checker's, and on a node alone always the same. Which one is for INV-52.
+    /// Returns `true` if `actual` is a valid payload for message `id`: either the sender's payload, or one that an
+    /// interceptor produced. On a standalone node, a message must also have the same payload every time.
+    ///
+    /// The INV-52 oracle checks later which of the two payloads is the correct one.
     pub(crate) fn check_payload(&mut self, id: i64, actual: &Bytes) -> bool {
         let intent_and_len =
             tag(actual).and_then(|intent| Some((intent, self.history.intents.get(intent as usize)?.bytes)));
@@ -92,12 +96,16 @@ impl<M: SimStateMachine> World<M> {
             && (*actual == payload(intent, bytes)[..] || hooks.rewritten_payloads.contains(actual))
     }
 
-    /// What is true only at this instant: a message that is told of is committed, and is what the disks hold.
+    /// Checks that each message in a hook call is committed and matches the disks. This can only be checked at the time
+    /// of the call.
     fn check_hook_call(&mut self, call: &HookCall) {
         let (HookPayload::Notify { feed, items }, true) = (&call.payload, self.options.oracles) else { return };
         let batch_max = self.scenario.feeds.iter().find(|f| f.id() == *feed).map_or(0, |f| f.batch as usize);
         if call.to != feed.to || !(1..=batch_max).contains(&items.len()) {
-            self.report_violation("HOOK", format!("{} items of {feed:?} in a call to {:?}", items.len(), call.to));
+            self.report_violation(
+                "HOOK",
+                format!("invalid batch size or receiver: {} items of {feed:?} in a call to {:?}", items.len(), call.to),
+            );
         }
         for item in items {
             let (HookItem::Stored { channel, record } | HookItem::Offline { channel, record, .. }) = item else {
@@ -114,7 +122,7 @@ impl<M: SimStateMachine> World<M> {
             };
             if !is_valid {
                 let message = format!(
-                    "{feed:?} is told what is not committed in {}: {}; {record:?}",
+                    "{feed:?} received a message that is not committed in {}: {}; {record:?}",
                     channel.id,
                     violations.names()
                 );
@@ -123,12 +131,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Returns the fault to inject into the current call to `to`, if any.
     fn hook_fault_mode(&self, to: Receiver, rng: &mut Rng) -> Option<HookFaultMode> {
         let faults = self.scenario.faults.iter().filter(|f| f.kind == FaultKind::Hook && self.phase == Phase::Active);
         let mut active = faults.map(|f| &f.fields).filter(|f| (f.at.0..f.at.0 + f.duration.0).contains(&self.now));
         active.find(|f| u16::from(f.to) == to.0 && rng.chance(f.share)).map(|f| f.mode)
     }
 
+    /// Returns the indexes of the items in `call` that the receiver always fails on, until the operator repairs it.
     fn poison_items(&self, call: &HookCall) -> Vec<usize> {
         let (HookPayload::Notify { feed, items }, None) = (&call.payload, self.history.hooks.repaired_at) else {
             return Vec::new();
@@ -147,11 +157,12 @@ impl<M: SimStateMachine> World<M> {
         (0..items.len()).filter(|i| is_poison(&items[*i])).collect()
     }
 
-    /// A message is refused always or never, with a reason that few others have; no payload is made up twice.
+    /// Decides an intercepted SEND. A given message is either always or never denied, with a reason code that few other
+    /// messages share. Each rewritten payload is unique.
     fn intercept_send(&mut self, to: Receiver, check: &SendCheck, rng: &mut Rng) -> HookResult {
         let interceptor = self.scenario.interceptors.iter().find(|c| c.receiver() == to);
         let (Some(interceptor), Some(intent)) = (interceptor, tag(&check.payload)) else {
-            self.report_violation("INV-52", format!("{to:?} is no checker, or nobody sent {check:?}"));
+            self.report_violation("INV-52", format!("{to:?} is not an interceptor, or no client sent {check:?}"));
             return HookResult::Allowed(None);
         };
         if Rng::fork(self.scenario.seed, "denied", u64::from(intent) << 16 | u64::from(to.0)).chance(interceptor.deny) {
@@ -167,7 +178,8 @@ impl<M: SimStateMachine> World<M> {
     }
 }
 
-/// Strangers and wrong tokens stay out. The first device of a user is a master.
+/// Decides an intercepted login. Denies impostors and invalid tokens. The first device of each user gets the master
+/// level.
 fn intercept_login(check: &TokenCheck) -> HookResult {
     if check.device_id.starts_with("stranger") || ["no such token", MANAGER_TOKEN].contains(&check.token.as_str()) {
         return HookResult::Denied(ReasonCode::AUTH_FAIL);
@@ -175,6 +187,7 @@ fn intercept_login(check: &TokenCheck) -> HookResult {
     HookResult::LoggedIn { level: u8::from(check.device_id == *"dev0") }
 }
 
+/// Returns a result that contradicts `result`, for a receiver that responds twice.
 fn opposite_result(result: &HookResult) -> HookResult {
     match result {
         HookResult::Accepted => HookResult::Failed("on second thought".into()),

@@ -1,4 +1,5 @@
-//! INV-51 on the disks: a replica loses only rows that it knows to be deleted and has handed on, and in the end it has lost them all.
+//! Checks INV-51 on the disks. A replica may prune only messages that are deleted and already distributed, and by the
+//! end of the run it must have pruned all deleted messages.
 
 use super::INVARIANT;
 use super::model::ChannelModel;
@@ -15,7 +16,7 @@ use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 
 impl<M: SimStateMachine> World<M> {
-    /// What any node knows to be deleted of a channel.
+    /// Returns the seqs of a channel that at least one node has applied as deleted.
     pub(crate) fn deleted_seqs(&self, key: &ChannelKey) -> SeqSet {
         self.retention
             .models
@@ -29,7 +30,7 @@ impl<M: SimStateMachine> World<M> {
         self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::ClockJump)
     }
 
-    /// A batch was written.
+    /// Checks the deletions and the pruning in a batch that node `n` has written.
     pub(crate) fn check_retention_batch(&mut self, n: usize, batch: &WriteBatch) {
         for write in batch.iter().take(if self.retention.models.is_empty() { 0 } else { usize::MAX }) {
             if let Err(message) = self.check_retention_write(n, write) {
@@ -38,7 +39,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// The book and the head of the log that this key is of.
+    /// Returns the model and the head row of the channel that a log key on node `n` belongs to. Returns `None` if the
+    /// channel is not part of the retention workload.
     fn model_for_log_key(&mut self, n: usize, key: &[u8]) -> Option<(&mut ChannelModel, ChannelHead)> {
         let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
         self.retention.models.iter_mut().find_map(|model| {
@@ -50,11 +52,12 @@ impl<M: SimStateMachine> World<M> {
     fn check_retention_write(&mut self, n: usize, write: Write) -> Result<(), String> {
         match write {
             Write::Put { family: Family::Meta, key, value } if key[2] == table::DELETIONS => {
-                let row = Deletions::decode(&Bytes::copy_from_slice(value)).map_err(|_| "damaged deletions")?;
-                // A process that starts believes its calendar.
+                let row = Deletions::decode(&Bytes::copy_from_slice(value)).map_err(|_| "corrupt deletions row")?;
+                // A restarted process trusts its wall clock, so ages cannot be checked if the run has both clock jumps
+                // and restarts.
                 let check_ages = !self.has_clock_jumps() || (0..self.nodes.len()).all(|n| self.incarnation(n) == 1);
                 let model = self.retention.models.iter_mut().find(|model| model.key == row.channel);
-                model.ok_or("deletions of another channel")?.on_deletions_applied(
+                model.ok_or("deletions row for a channel outside the retention workload")?.on_deletions_applied(
                     &mut self.coverage,
                     &row.seqs,
                     self.now,
@@ -64,7 +67,7 @@ impl<M: SimStateMachine> World<M> {
             Write::Put { family: Family::Log, key, value } => {
                 let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
                 let seq = keys::parse_log_seq(key).unwrap_or_default();
-                let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "a damaged row")?;
+                let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "corrupt log row")?;
                 let longest = model.written_sizes.entry(seq).or_default();
                 *longest = (record.payload.len() as u64).max(*longest);
                 if record.is_tombstone() {
@@ -73,7 +76,8 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             Write::Delete { family: Family::Log, key } => {
-                let (model, head) = self.model_for_log_key(n, key).ok_or("a row of another channel is pruned")?;
+                let (model, head) =
+                    self.model_for_log_key(n, key).ok_or("pruned a row of a channel outside the retention workload")?;
                 check_prunable(model, &head, keys::parse_log_seq(key).unwrap_or_default())?;
                 self.coverage.hit("rows pruned");
             }
@@ -82,14 +86,16 @@ impl<M: SimStateMachine> World<M> {
         Ok(())
     }
 
+    /// Describes a message that should be deleted because of a retention rule or its expiry, but is not.
     pub(super) fn find_unmet_rule(&self) -> Option<String> {
         let overdue = |model: &ChannelModel| {
-            Some(format!("{} keeps {}", model.key.id, model.first_overdue(!self.has_clock_jumps())?))
+            Some(format!("{} has not deleted message {}", model.key.id, model.first_overdue(!self.has_clock_jumps())?))
         };
         self.retention.models.iter().find_map(overdue)
     }
 
-    /// What retention has still to do.
+    /// Describes the first unfinished piece of retention work: an unmet rule, a pending call, or a disk that differs
+    /// from the model. Returns `None` if there is none.
     pub(crate) fn pending_retention_work(&self) -> Option<String> {
         let slots = self.scenario.node.slots;
         let check_disks = |model: &ChannelModel| {
@@ -102,7 +108,8 @@ impl<M: SimStateMachine> World<M> {
                 .find_map(check_node)
                 .map(|message| format!("{message} of {}", model.key.id))
         };
-        let pending_job = || self.retention.jobs.values().next().map(|job| format!("{:?} is not served", job.request));
+        let pending_job =
+            || self.retention.jobs.values().next().map(|job| format!("{:?} has not completed", job.request));
         self.find_unmet_rule().or_else(pending_job).or_else(|| self.retention.models.iter().find_map(check_disks))
     }
 }
@@ -111,7 +118,10 @@ fn check_prunable(model: &ChannelModel, head: &ChannelHead, seq: u64) -> Result<
     if model.deleted.contains(seq) && seq <= head.distributed {
         return Ok(());
     }
-    Err(format!("{} loses {seq}; deleted are {:?}, handed on {}", model.key.id, model.deleted, head.distributed))
+    Err(format!(
+        "{} pruned seq {seq}, which is not both deleted and distributed (deleted: {:?}, distributed: {})",
+        model.key.id, model.deleted, head.distributed
+    ))
 }
 
 fn find_disk_mismatch(disk: &Disk, slots: u16, slot: SlotId, model: &ChannelModel) -> Option<String> {
@@ -122,7 +132,7 @@ fn find_disk_mismatch(disk: &Disk, slots: u16, slot: SlotId, model: &ChannelMode
     model.acks.iter().find_map(|(seq, ack)| {
         if !model.deleted.contains(*seq) {
             return (!log.iter().any(|r| (r.seq, r.message_id) == (*seq, ack.id)))
-                .then(|| format!("lacks message {seq}"));
+                .then(|| format!("is missing message {seq}"));
         }
         let events = disk.row(Family::Meta, &keys::events(slot, &model.key, &ack.index.to_string()));
         (model.with_events.contains(seq) && events.is_some()).then(|| format!("still has the events of message {seq}"))

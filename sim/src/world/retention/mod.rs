@@ -1,6 +1,8 @@
-//! Worlds in which messages are deleted (semantics 6.9). A back end with channels of its own writes, deletes, enforces rules and reads, all
-//! at once and under the faults of the world. The other oracles take logs for whole, so these channels have their own: `model.rs` judges
-//! answers and deletions, `disks.rs` what the replicas hold.
+//! The workload for message deletion and retention (semantics 6.9).
+//!
+//! A backend sends, deletes, enforces retention rules and reads concurrently on its own channels, while faults are
+//! injected. The other oracles assume complete logs, so these channels have separate checks: `model.rs` checks
+//! responses and deletions, and `disks.rs` checks the contents of the replicas.
 
 mod disks;
 mod model;
@@ -22,7 +24,7 @@ use wukong_core::store::Record;
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::Text;
 
-/// What a sweep of such worlds has to reach.
+/// Coverage names that a sweep with the retention workload must hit.
 pub const REQUIRED: &[&str] = &[
     "deleted by API call",
     "deleted by count",
@@ -36,39 +38,44 @@ pub const REQUIRED: &[&str] = &[
     "rows pruned",
 ];
 const INVARIANT: &str = "INV-51";
-/// The numbers of these calls lie above those of all others.
+/// Call IDs of the retention workload are greater than this value, and all other call IDs are smaller.
 pub const FIRST_CALL_ID: u64 = 1 << 40;
-/// A call without an answer is repeated after this; its node has died.
+/// Time after which a call without a response is retried, in nanoseconds. By then, its node must have crashed.
 const CALL_TIMEOUT: u64 = 12 * SEC;
+/// Maximum number of concurrent jobs during the active phase.
 const JOBS_MAX: usize = 12;
 const SENDERS: [&str; 3] = ["scribe0", "scribe1", "scribe2"];
 
-/// Whether a row of a log belongs to this back end.
+/// Returns `true` if a log record belongs to the retention workload. Only this workload produces tombstones.
 #[must_use]
 pub fn is_workload_record(record: &Record) -> bool {
     record.is_tombstone() || SENDERS.contains(&record.from_uid.as_str())
 }
 
-/// A call that is repeated until it is served.
+/// An API call that is retried until it succeeds.
 #[derive(Clone, Debug)]
 struct Job {
+    /// Index into `RetentionWorkload::models`.
     channel: usize,
     request: ApiRequest,
-    /// Of its first try, or first step; and when it is tried next.
+    /// Time of the first attempt, or of the first step of a multi-step deletion, in nanoseconds.
     started_at: u64,
+    /// Time of the next attempt, in nanoseconds.
     retry_at: u64,
 }
 
-/// See the module.
+/// The state of the backend that runs the retention workload.
 #[derive(Debug)]
 pub struct RetentionWorkload {
     rng: Rng,
+    /// The expected state of each channel of the workload.
     models: Vec<ChannelModel>,
-    /// The rule of channels without their own.
+    /// The rule for channels that have no rule of their own.
     default_rule: RetentionRule,
+    /// Unfinished jobs, by the ID of their latest call.
     jobs: BTreeMap<u64, Job>,
     last_call_id: u64,
-    /// Books and numbers of the messages that were sent an event.
+    /// The messages for which an event was sent, as model index and message index.
     messages_with_event: BTreeSet<(usize, usize)>,
 }
 
@@ -77,6 +84,7 @@ fn retention_request(request: RetentionRequest) -> ApiRequest {
 }
 
 impl RetentionWorkload {
+    /// Creates the scenario's retention channels with random rules, and queues the calls that set these rules.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Self {
         let mut rng = Rng::fork(scenario.seed, "archivist", 0);
@@ -116,7 +124,7 @@ impl RetentionWorkload {
         retention_request(RetentionRequest::Delete(Deletion::new(self.models[channel].key.clone(), selection)))
     }
 
-    /// A new message, or now and then one of the last ones again.
+    /// Builds a request that sends a new message or, occasionally, resends a recent one.
     fn send_request(&mut self, channel: usize, now: u64) -> ApiRequest {
         let (rng, model) = (&mut self.rng, &mut self.models[channel]);
         let resend_index = model.sent.len().checked_sub(1 + rng.index(25)).filter(|_| rng.chance(200));
@@ -184,14 +192,15 @@ impl RetentionWorkload {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// The back end does something new, and repeats what is due.
+    /// Adds a random job, starts all jobs that are due, and schedules the next action. After the active phase, only
+    /// adds jobs that enforce unmet rules.
     pub(crate) fn on_retention_action(&mut self) {
         let (now, active) = (self.now, self.phase == Phase::Active);
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
         let (idle, workload) = (self.is_workload_paused(), &mut self.retention);
         let channel = workload.rng.index(workload.models.len());
         if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].has_rule {
-            // Nobody writes to the first channel for long, so that it settles.
+            // Writes to the first channel stop after a third of the run, so that it quiesces.
             let request =
                 workload.random_request(channel, now, !idle && (channel > 0 || now < self.scenario.run.length.0 / 3));
             workload.add_job(channel, request, now);
@@ -221,10 +230,10 @@ impl<M: SimStateMachine> World<M> {
         self.retention.jobs.insert(call, job);
     }
 
-    /// Takes the answer if the call was this back end's.
+    /// Handles the response if `call` belongs to the retention workload. Returns `true` in that case.
     pub(crate) fn try_take_retention_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         if let Some(job) = self.retention.jobs.remove(&call.0) {
-            self.log_event(format_args!("call {call} is answered {response:?}"));
+            self.log_event(format_args!("call {call} returns {response:?}"));
             let name = self.retention.models[job.channel].key.id.clone();
             if let Err(message) = self.on_job_response(call, job, response) {
                 self.report_violation(INVARIANT, format!("{name}: {message}"));
@@ -251,7 +260,7 @@ impl<M: SimStateMachine> World<M> {
                 RetentionResponse::Delete(next) => {
                     self.start_job(Job { request: retention_request(RetentionRequest::Delete(next.clone())), ..job });
                 }
-                other => return Err(format!("a deletion was answered {other:?}")),
+                other => return Err(format!("unexpected response to a deletion: {other:?}")),
             },
             _ => _ = self.retention.jobs.insert(call.0, Job { retry_at: now + 200 * MS, ..job }),
         }

@@ -1,5 +1,7 @@
-//! INV-51, for one channel: nothing goes that no call and no rule names; what a call has deleted is never read again; and a reader gets
-//! all the rest, in full pages.
+//! The model that checks INV-51 for one channel.
+//!
+//! A message may be deleted only by an API call, a retention rule or its expiry. A message whose deletion has completed
+//! must never be read again. Readers must get all other messages, in full pages.
 
 use crate::sometimes::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,47 +12,54 @@ use wukong_core::ids::ChannelKey;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_proto::Text;
 
-/// Clocks that nobody sets differ by less.
+/// Upper bound for the skew between node clocks without clock jumps, in nanoseconds.
 const CLOCK_SKEW_MAX: u64 = SEC;
 
-/// Its client_msg_no is its place in [`ChannelModel::sent`].
+/// A message that the workload has sent. Its `client_msg_no` is its index in `ChannelModel::sent`.
 #[derive(Clone, Debug)]
 pub struct SentMessage {
     pub from: Text,
+    /// The users who may see the message besides its sender. Empty if it is visible to all users.
     pub audience: Vec<Text>,
+    /// Payload size in bytes.
     pub bytes: u64,
+    /// Lifetime in seconds. 0 means that the message never expires.
     pub expire: u32,
     pub first_sent_at: u64,
 }
 
+/// The first acknowledgement of a stored message.
 #[derive(Clone, Copy, Debug)]
 pub struct Ack {
+    /// Index of the message in `ChannelModel::sent`.
     pub index: usize,
+    /// The message ID that the server assigned.
     pub id: i64,
+    /// Time at which the acknowledgement arrived.
     at: u64,
 }
 
-/// What is known of one channel. Times are true nanoseconds.
+/// The expected state of one channel. Times are nanoseconds of simulated time, not of a node's clock.
 #[derive(Debug)]
 pub struct ChannelModel {
     pub key: ChannelKey,
     rule: RetentionRule,
-    /// The server has it.
+    /// `true` once the server has confirmed the call that sets the rule.
     pub has_rule: bool,
     pub sent: Vec<SentMessage>,
-    /// By seq.
+    /// Acknowledged messages, by seq.
     pub acks: BTreeMap<u64, Ack>,
-    /// The longest payload that any disk had at each seq.
+    /// The largest payload size that any disk has held at each seq, in bytes.
     pub written_sizes: BTreeMap<u64, u64>,
-    /// What any node has applied as deleted.
+    /// The seqs that at least one node has applied as deleted.
     pub deleted: SeqSet,
-    /// The same when no deletion was under way for the last time.
+    /// The value of `deleted` when there was last no delete request in flight.
     deleted_when_idle: SeqSet,
-    /// Deletions that were asked for, and when those that are done were.
+    /// All delete requests, each with its completion time, or `None` while it is in flight.
     delete_requests: Vec<(Selection, Option<u64>)>,
-    /// By seq: since when its caller knows that it is deleted.
+    /// For each seq, the time at which a delete response confirmed its deletion.
     confirmed_deleted_at: BTreeMap<u64, u64>,
-    /// Seqs that had events before anybody could have chosen them.
+    /// Seqs whose event was stored before any delete request could have selected them.
     pub with_events: BTreeSet<u64>,
 }
 
@@ -90,7 +99,7 @@ impl ChannelModel {
         self.acks.iter().map(|(seq, ack)| (*seq, ack, &self.sent[ack.index]))
     }
 
-    /// The seqs under which a message was acknowledged.
+    /// Returns the seqs under which the message with this `client_msg_no` was acknowledged.
     fn seqs_of(&self, msg_no: &Text) -> Vec<u64> {
         self.messages().filter(|(_, ack, _)| msg_no.parse() == Ok(ack.index)).map(|(seq, ..)| seq).collect()
     }
@@ -106,14 +115,15 @@ impl ChannelModel {
         self.delete_requests.iter().all(|(_, done_at)| done_at.is_some())
     }
 
-    /// The only event of a message is stored.
+    /// Records that the event of a message is stored. Each message gets at most one event.
     pub fn on_event_stored(&mut self, msg_no: &Text) {
         if self.has_no_delete_in_flight() {
             self.with_events.extend(self.seqs_of(msg_no).into_iter().filter(|seq| !self.deleted.contains(*seq)));
         }
     }
 
-    /// A resend is a new message only when the first one is deleted, and older than the delay.
+    /// Records and checks an acknowledgement. A resend may be stored as a new message only if the original is deleted
+    /// and is older than `delay`, the prune delay.
     pub fn on_acked(
         &mut self,
         coverage: &mut Coverage,
@@ -122,7 +132,7 @@ impl ChannelModel {
         now: u64,
         delay: u64,
     ) -> Result<(), String> {
-        let index: usize = msg_no.parse().map_err(|_| "a number that is none")?;
+        let index: usize = msg_no.parse().map_err(|_| "client_msg_no is not a number")?;
         for seq in self.seqs_of(msg_no) {
             let is_deleted = self.deleted.contains(seq.min(result.seq));
             if seq != result.seq && !(is_deleted && now > self.sent[index].first_sent_at + delay * 9 / 10) {
@@ -134,29 +144,36 @@ impl ChannelModel {
             }
         }
         let ack = self.acks.entry(result.seq).or_insert(Ack { index, id: result.message_id, at: now });
-        if ack.id == result.message_id { Ok(()) } else { Err(format!("seq {} is given twice", result.seq)) }
+        if ack.id == result.message_id {
+            Ok(())
+        } else {
+            Err(format!("seq {} was assigned to two messages", result.seq))
+        }
     }
 
+    /// Records that a delete request has completed, and checks that it deleted every selected message that was
+    /// acknowledged before `started_at`.
     pub fn on_delete_done(&mut self, selection: &Selection, started_at: u64, now: u64) -> Result<(), String> {
         if let Some((_, done_at)) =
             self.delete_requests.iter_mut().find(|(requested, done_at)| requested == selection && done_at.is_none())
         {
             *done_at = Some(now);
         }
-        // One that has expired is not found by its name.
+        // Skip messages with a lifetime, because a delete request does not find a message that has expired.
         let must_be_deleted = self
             .messages()
             .filter(|(seq, ack, m)| ack.at < started_at && m.expire == 0 && is_selected(selection, *seq, m));
         for seq in must_be_deleted.map(|(seq, ..)| seq).collect::<Vec<_>>() {
             if !self.deleted.contains(seq) {
-                return Err(format!("{selection:?} is done, and has left {seq}"));
+                return Err(format!("deletion of {selection:?} completed, but seq {seq} is not deleted"));
             }
             self.confirmed_deleted_at.entry(seq).or_insert(now);
         }
         Ok(())
     }
 
-    /// A node has applied that these are deleted. `timed`: ages can be judged.
+    /// Records that a node has applied `deleted`, and checks that each newly deleted message has a reason. If
+    /// `check_ages` is `false`, the clocks are unreliable, and every age limit counts as exceeded.
     pub fn on_deletions_applied(
         &mut self,
         coverage: &mut Coverage,
@@ -182,19 +199,25 @@ impl ChannelModel {
             ];
             let reason = reasons.into_iter().find(|(applies, _)| *applies);
             coverage.hit(
-                reason.ok_or_else(|| format!("{seq} is deleted, which no call names and {:?} keeps", self.rule))?.1,
+                reason
+                    .ok_or_else(|| {
+                        format!("seq {seq} was deleted, but no call selected it and {:?} retains it", self.rule)
+                    })?
+                    .1,
             );
         }
         Ok(())
     }
 
-    /// Messages and bytes from this seq on, at most, as a rule that is being enforced may have found them.
+    /// Returns upper bounds for the number of messages and bytes from `seq` onward, as a running retention pass may
+    /// have counted them.
     fn max_usage_from(&self, seq: u64) -> (u64, u64) {
         let candidates = self.written_sizes.range(seq..).filter(|(seq, _)| !self.deleted_when_idle.contains(**seq));
         candidates.fold((0, 0), |(count, sum), (_, bytes)| (count + 1, sum + bytes))
     }
 
-    /// An acknowledged message that the rule does not keep, or that will expire, and that is not deleted.
+    /// Returns the seq of an acknowledged message that is not deleted yet, although it exceeds the rule's limits or
+    /// will expire.
     pub fn first_overdue(&self, check_ages: bool) -> Option<u64> {
         let (mut count, mut bytes) = (0, 0);
         self.messages().rev().filter(|(seq, ..)| !self.deleted.contains(*seq)).find_map(|(seq, _, m)| {
@@ -205,6 +228,8 @@ impl ChannelModel {
         })
     }
 
+    /// Checks the response to a read that started at `started_at`. It must contain no deleted message, and must not
+    /// omit any message that is visible to the reader.
     pub fn check_read(
         &self,
         coverage: &mut Coverage,
@@ -222,11 +247,11 @@ impl ChannelModel {
                 || is_other_message
                 || record.seq <= page.deleted_to
             {
-                return Err(format!("{} is read, although it is deleted or another message", record.seq));
+                return Err(format!("read returned seq {}, which is deleted or holds the wrong message", record.seq));
             }
         }
         if page.deleted_to > self.deleted.floor() {
-            return Err(format!("all up to {} are said to be deleted", page.deleted_to));
+            return Err(format!("read reports all seqs up to {} as deleted, but some are not", page.deleted_to));
         }
         let (reader, requested_seqs, limit): (_, Vec<u64>, _) = match request {
             ApiRequest::FindMessages { locator, seqs, .. } => (&locator.login_uid, seqs.clone(), usize::MAX),
@@ -241,7 +266,7 @@ impl ChannelModel {
                 if ascending && (1..=q.start).all(|seq| is_confirmed_deleted(&seq)) {
                     coverage.hit("read from deleted prefix");
                     if page.deleted_to < q.start && !returned.is_empty() {
-                        return Err(format!("who reads from {} on is not told that this is deleted", q.start));
+                        return Err(format!("read from seq {} does not report that this seq is deleted", q.start));
                     }
                 }
                 (&q.login_uid, seqs, q.limit as usize)
@@ -251,14 +276,14 @@ impl ChannelModel {
         if returned.windows(2).any(|pair| (pair[0]..pair[1]).any(|seq| is_confirmed_deleted(&seq))) {
             coverage.hit("read across deleted range");
         }
-        // Whatever may have been there takes a place of the page.
+        // Every message that may still have existed counts toward the page limit.
         for seq in requested_seqs.into_iter().filter(|seq| !is_confirmed_deleted(seq)).take(limit) {
             let Some(m) = self.acks.get(&seq).filter(|ack| ack.at < started_at).map(|ack| &self.sent[ack.index]) else {
                 continue;
             };
             let is_visible = m.audience.is_empty() || m.from == *reader || m.audience.contains(reader);
             if is_visible && m.expire == 0 && !self.deleted.contains(seq) && !returned.contains(&seq) {
-                return Err(format!("{request:?} gives {returned:?}, without {seq}"));
+                return Err(format!("{request:?} returned {returned:?}, which is missing seq {seq}"));
             }
         }
         Ok(())

@@ -1,7 +1,9 @@
-// One user of the SDK for Go: orders are lines of JSON on stdin, events lines of JSON on stdout.
+// Test driver that acts as one user of WuKongIMGoSDK. It reads requests from stdin and writes events to stdout, one
+// JSON object per line (see user.rs).
 //
-// That SDK keeps nothing for later, and a call whose answer is lost never returns. Its own way back is one attempt, at once. So this
-// application makes a new client for each connection, and keeps a message and its ClientMsgNo until there is an answer.
+// The SDK does not buffer messages, and a call never returns if its response is lost. Its built-in reconnect makes only
+// one immediate attempt. This driver therefore creates a new client for each connection, and keeps each message and
+// its ClientMsgNo until it is acknowledged.
 package main
 
 import (
@@ -19,53 +21,53 @@ import (
 
 type object = map[string]any
 
-type order struct {
-	Order, UID, Token, API, Addr, To, Text string
-	Type                                   uint8
+type request struct {
+	Command, UID, Token, API, Addr, To, Text string
+	Type                                     uint8
 }
 
 type message struct {
 	clientSeq int
-	number    string
+	msgNo     string
 	channel   wkproto.Channel
 	payload   []byte
 }
 
 type user struct {
-	waiting    chan *message
-	unanswered *message
+	queue   chan *message
+	unacked *message
 }
 
-// The SDK drops a connection that was silent for one ping interval, and a PONG can arrive together with another frame.
-// This interval is longer than a test, so that a slow machine meets neither case.
+// The SDK closes a connection that is idle for one ping interval, and cannot handle a PONG that arrives together with
+// another frame. An interval longer than any test avoids both problems, even on a slow host.
 const pingInterval = 150 * time.Second
 
 var events = os.Stdout
 
-func tell(event string, members object) {
-	members["event"] = event
-	check(json.NewEncoder(events).Encode(members))
+func emit(event string, fields object) {
+	fields["event"] = event
+	check(json.NewEncoder(events).Encode(fields))
 }
 
 func check(err error) {
 	if err != nil {
-		fmt.Fprintln(events, err) // What is no JSON counts as a fault.
+		fmt.Fprintln(events, err) // The test treats a line that is not JSON as an error.
 		os.Exit(1)
 	}
 }
 
-func (u *user) start(o order) {
-	if o.Addr == "" {
-		answer, err := http.Get(o.API + "/route?uid=" + o.UID)
+func (u *user) start(req request) {
+	if req.Addr == "" {
+		resp, err := http.Get(req.API + "/route?uid=" + req.UID)
 		check(err)
 		var route object
-		check(json.NewDecoder(answer.Body).Decode(&route))
-		check(answer.Body.Close())
-		o.Addr = fmt.Sprint("tcp://", route["tcp_addr"])
+		check(json.NewDecoder(resp.Body).Decode(&route))
+		check(resp.Body.Close())
+		req.Addr = fmt.Sprint("tcp://", route["tcp_addr"])
 	}
 	for {
-		client := wksdk.NewClient(o.Addr, wksdk.WithUID(o.UID), wksdk.WithToken(o.Token), wksdk.WithReconnect(false),
-			wksdk.WithPingInterval(pingInterval))
+		client := wksdk.NewClient(req.Addr, wksdk.WithUID(req.UID), wksdk.WithToken(req.Token),
+			wksdk.WithReconnect(false), wksdk.WithPingInterval(pingInterval))
 		closed := make(chan struct{}, 1)
 		client.OnConnect(func(status wksdk.ConnectStatus, _ wkproto.ReasonCode) {
 			if status == wksdk.CLOSED {
@@ -75,13 +77,13 @@ func (u *user) start(o order) {
 		client.OnMessage(onMessage)
 		var reason int
 		if err := connect(client, closed); err == nil {
-			tell("status", object{"status": 1, "reason": 1})
+			emit("status", object{"status": 1, "reason": 1})
 			u.send(client, closed)
 			_ = client.Disconnect()
-			tell("status", object{"status": 0, "reason": 0})
+			emit("status", object{"status": 0, "reason": 0})
 		} else if n, _ := fmt.Sscanf(err.Error(), "reason is %d", &reason); n == 1 {
-			// Only the text of the error has the code of the server.
-			tell("status", object{"status": 3, "reason": reason})
+			// The SDK exposes the server's reason code only in the error text.
+			emit("status", object{"status": 3, "reason": reason})
 			return
 		}
 		time.Sleep(time.Second)
@@ -100,27 +102,31 @@ func connect(client *wksdk.Client, closed <-chan struct{}) error {
 	}
 }
 
-// One message after the other, until the connection is closed.
+// send sends the queued messages one at a time until the connection closes.
 func (u *user) send(client *wksdk.Client, closed <-chan struct{}) {
 	for {
-		if u.unanswered == nil {
+		if u.unacked == nil {
 			select {
-			case u.unanswered = <-u.waiting:
+			case u.unacked = <-u.queue:
 			case <-closed:
 				return
 			}
 		}
-		m, answer := u.unanswered, make(chan *wkproto.SendackPacket, 1)
+		m, acks := u.unacked, make(chan *wkproto.SendackPacket, 1)
 		go func() {
-			// A refusal is an error with an answer, a broken connection one without.
-			if ack, _ := client.SendMessage(m.payload, m.channel, wksdk.SendOptionWithClientMsgNo(m.number)); ack != nil {
-				answer <- ack
+			// A rejection returns both an error and an ack. A lost connection returns no ack.
+			ack, _ := client.SendMessage(m.payload, m.channel, wksdk.SendOptionWithClientMsgNo(m.msgNo))
+			if ack != nil {
+				acks <- ack
 			}
 		}()
 		select {
-		case ack := <-answer:
-			u.unanswered = nil
-			tell("ack", object{"clientSeq": m.clientSeq, "id": fmt.Sprint(ack.MessageID), "seq": ack.MessageSeq, "reason": ack.ReasonCode})
+		case ack := <-acks:
+			u.unacked = nil
+			emit("ack", object{
+				"clientSeq": m.clientSeq, "id": fmt.Sprint(ack.MessageID), "seq": ack.MessageSeq,
+				"reason": ack.ReasonCode,
+			})
 		case <-closed:
 			return
 		}
@@ -130,35 +136,35 @@ func (u *user) send(client *wksdk.Client, closed <-chan struct{}) {
 func onMessage(m *wksdk.Message) {
 	var payload object
 	check(json.Unmarshal(m.Payload, &payload))
-	tell("recv", object{
-		"from": m.FromUID, "id": fmt.Sprint(m.MessageID), "seq": m.MessageSeq, "clientMsgNo": m.ClientMsgNo, "text": payload["content"],
-		"dup": m.DUP,
+	emit("recv", object{
+		"from": m.FromUID, "id": fmt.Sprint(m.MessageID), "seq": m.MessageSeq, "clientMsgNo": m.ClientMsgNo,
+		"text": payload["content"], "dup": m.DUP,
 	})
 }
 
 func main() {
-	os.Stdout = os.Stderr // The SDK prints its log.
-	u := user{waiting: make(chan *message, 1024)}
-	orders, lastSeq := json.NewDecoder(os.Stdin), 0
+	os.Stdout = os.Stderr // The SDK logs to stdout, which is reserved for events.
+	u := user{queue: make(chan *message, 1024)}
+	decoder, lastSeq := json.NewDecoder(os.Stdin), 0
 	for {
-		var o order
-		err := orders.Decode(&o)
+		var req request
+		err := decoder.Decode(&req)
 		if err == io.EOF {
 			return
 		}
 		check(err)
-		switch o.Order {
+		switch req.Command {
 		case "start":
-			go u.start(o)
+			go u.start(req)
 		case "send":
 			lastSeq++
-			payload, err := json.Marshal(object{"type": 1, "content": o.Text})
+			payload, err := json.Marshal(object{"type": 1, "content": req.Text})
 			check(err)
-			m := message{lastSeq, uuid.NewString(), wkproto.Channel{ChannelID: o.To, ChannelType: o.Type}, payload}
-			tell("sent", object{"clientSeq": m.clientSeq, "clientMsgNo": m.number, "payload": string(payload)})
-			u.waiting <- &m
+			m := message{lastSeq, uuid.NewString(), wkproto.Channel{ChannelID: req.To, ChannelType: req.Type}, payload}
+			emit("sent", object{"clientSeq": m.clientSeq, "clientMsgNo": m.msgNo, "payload": string(payload)})
+			u.queue <- &m
 		default:
-			check(fmt.Errorf("unknown order %q", o.Order))
+			check(fmt.Errorf("unknown command %q", req.Command))
 		}
 	}
 }

@@ -1,4 +1,4 @@
-//! Groups, commands, kicks and history, as an application of the SDK sees them.
+//! Tests groups, commands, kicks and history paging with wukongimjssdk 1.0.4.
 
 use crate::sdk::helpers::{
     SDK_TIMEOUT, assert_stays_disconnected, post_ok, received_texts, send_across_crash, token_auth_options,
@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use wukong_tests::support::{Server, consistency, wait_for};
 
-/// People with tokens, connected.
+/// Sets a token for each uid, starts an SDK process for each, and waits until all are connected.
 fn connect_users<const N: usize>(server: &Server, uids: [&str; N]) -> [SdkUser; N] {
     let users = uids.map(|uid| {
         server.api().set_token(uid, "t", 1);
@@ -40,17 +40,17 @@ fn group_accepts_members_and_rejects_non_members() {
     assert_eq!(received_texts(&bob), (0..10).map(|n| format!("ann {n}")).collect::<Vec<_>>());
     assert_eq!(eve.state().denied_reasons, [3]);
     assert_eq!(received_texts(&eve), [""; 0]);
-    // She is let in, and hears what comes then.
+    // After eve is added to the group, she receives only new messages.
     post_ok(&server, "/channel/subscriber_add", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["eve"]}));
     ann.send_to("g", 2, "welcome");
     wait_for_received(&eve, 1);
     assert_eq!(received_texts(&eve), ["welcome"]);
-    let list = eve.call(&json!({"order": "conversations"}));
+    let list = eve.call(&json!({"command": "conversations"}));
     let row = &list["rows"][0];
     assert_eq!((&row["channel"], &row["type"], &row["unread"]), (&json!("g"), &json!(2), &json!(1)), "{list}");
     let stored = server.api().channel_messages("ann", "g", 2, 1);
     let (a, b) = (ann.state().sender_log.clone(), bob.state().sender_log.clone());
-    consistency::compare(&stored, &[&a, &b]).assert_clean("a group");
+    consistency::compare(&stored, &[&a, &b]).assert_clean("group");
 }
 
 #[test]
@@ -63,8 +63,8 @@ fn group_chat_continues_after_server_crash() {
     let stored = server.api().channel_messages("ann", "g", 2, 1);
     let (a, b) = (ann.state().sender_log.clone(), bob.state().sender_log.clone());
     let report = consistency::compare(&stored, &[&a, &b]);
-    report.assert_clean("a group after a crash");
-    assert_eq!(report.acked, 120, "what was not answered was sent again, and is there once");
+    report.assert_clean("group after a crash");
+    assert_eq!(report.acked, 120, "unacknowledged messages are resent and stored once");
     assert_eq!(report.stored, 120);
 }
 
@@ -76,14 +76,19 @@ fn commands_reach_listener_and_are_stored_for_offline_users() {
     let [ann] = connect_users(&server, ["ann"]);
     let content = json!({"type": 99, "cmd": "typing", "param": {"n": 7}}).to_string();
     let body = json!({
-        "header": {"sync_once": 1}, "from_uid": "bob", "channel_id": "g", "channel_type": 2, "payload": STANDARD.encode(content),
+        "header": {"sync_once": 1}, "from_uid": "bob", "channel_id": "g", "channel_type": 2,
+        "payload": STANDARD.encode(content),
     });
     assert_eq!(server.api().post("/message/send", &body).json()["data"]["reason"], json!(1));
     wait_for("the command", SDK_TIMEOUT, || (!ann.state().commands.is_empty()).then_some(()));
     let command = ann.state().commands[0].clone();
     assert_eq!((&command["cmd"], &command["param"]["n"]), (&json!("typing"), &json!(7)), "{command}");
-    assert_eq!((&command["channel"], &command["type"]), (&json!("g"), &json!(2)), "without the suffix");
-    assert!(ann.state().received.is_empty(), "and it is no message");
+    assert_eq!(
+        (&command["channel"], &command["type"]),
+        (&json!("g"), &json!(2)),
+        "the channel id has no command suffix"
+    );
+    assert!(ann.state().received.is_empty(), "a command must not reach the message listener");
     let offline_commands = server.api().post("/message/sync", &json!({"uid": "bob"})).json();
     assert_eq!(offline_commands.as_array().map(Vec::len), Some(1), "{offline_commands}");
 }
@@ -102,7 +107,7 @@ fn master_token_kicks_sdk_without_reconnect() {
     new_session.wait_until_connected();
     bob.send("ann", "there again?");
     wait_for_received(&new_session, 1);
-    assert!(bob.state().statuses.iter().all(|s| s.0 < 2), "nobody else is meant");
+    assert!(bob.state().statuses.iter().all(|s| s.0 < 2), "other users are not rejected or kicked");
 }
 
 #[test]
@@ -119,15 +124,16 @@ fn history_is_paged_through_data_source() {
     let bob = SdkUser::start("bob", "t", &server);
     bob.wait_until_connected();
     let page = |start: u64, end: u64, mode: u8| -> Vec<u64> {
-        let request =
-            json!({"order": "messages", "peer": "g", "type": 2, "start": start, "end": end, "limit": 20, "mode": mode});
+        let request = json!({
+            "command": "messages", "peer": "g", "type": 2, "start": start, "end": end, "limit": 20, "mode": mode,
+        });
         let response = bob.call(&request);
         let rows: Vec<ReceivedMessage> =
-            response["rows"].as_array().expect("rows").iter().map(ReceivedMessage::parse).collect();
-        assert!(rows.iter().all(|r| r.text == r.seq.to_string()), "the n-th message is the n-th: {rows:?}");
+            response["rows"].as_array().expect("rows is an array").iter().map(ReceivedMessage::parse).collect();
+        assert!(rows.iter().all(|r| r.text == r.seq.to_string()), "each message's text equals its seq: {rows:?}");
         rows.iter().map(|r| r.seq).collect()
     };
-    // From the newest to the oldest, as a reader scrolls up.
+    // Page from the newest message to the oldest, as when a user scrolls up.
     let (mut seen, mut start): (Vec<u64>, u64) = (Vec::new(), 0);
     for _ in 0..4 {
         let mut seqs = page(start, 0, 0);
@@ -140,7 +146,7 @@ fn history_is_paged_through_data_source() {
         start = first - 1;
     }
     assert_eq!(seen, (1..=45).collect::<Vec<u64>>());
-    // And up again, as one who comes back does.
+    // Page from older to newer messages, as when a user catches up after being offline.
     assert_eq!(page(30, 0, 1), (30..=45).collect::<Vec<u64>>());
     assert_eq!(page(10, 15, 1), (10..15).collect::<Vec<u64>>());
 }

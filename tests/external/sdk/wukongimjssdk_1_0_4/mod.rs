@@ -1,5 +1,7 @@
-//! wukongimjssdk 1.0.4: the shared cases, and further tests in which the SDK chats, syncs, and reconnects by itself
-//! after a crash, a stalled disk and a graceful stop, with every message stored exactly once.
+//! Tests with wukongimjssdk 1.0.4.
+//!
+//! In addition to the shared cases, these tests cover syncing and automatic recovery after a crash, a stalled disk and
+//! a graceful shutdown. Every acknowledged message must be stored exactly once.
 
 mod groups;
 
@@ -17,10 +19,10 @@ shared_cases!(
     OldJavaScript
 );
 
-/// Between two messages of one person.
+/// Interval between two messages of the same user.
 const SEND_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Two people who talk to each other through one server.
+/// Two users, ann and bob, who send messages to each other.
 struct Chat {
     a: SdkUser,
     b: SdkUser,
@@ -37,11 +39,12 @@ impl Chat {
         Chat { a, b }
     }
 
+    /// Returns both (sender, recipient) pairs.
     fn directions(&self) -> [(&SdkUser, &SdkUser); 2] {
         [(&self.a, &self.b), (&self.b, &self.a)]
     }
 
-    /// Both keep talking while `during` runs.
+    /// Runs `action` while both users keep sending messages from a background thread.
     fn keep_sending_during<T>(&self, action: impl FnOnce() -> T) -> T {
         let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -55,7 +58,7 @@ impl Chat {
                     std::thread::sleep(SEND_INTERVAL);
                 }
             });
-            // Also when it panics, or the other would talk for ever.
+            // The guard also stops the sender thread if `action` panics. Otherwise the scope would never end.
             let stop = StopOnDrop(&done);
             let value = action();
             drop(stop);
@@ -68,7 +71,8 @@ impl Chat {
         self.b.wait_for_connects(times);
     }
 
-    /// Waits until all is answered, says goodbye, and compares the books.
+    /// Waits for all SENDACKs and exchanges a final message. Then compares the sent and received messages with the
+    /// stored ones.
     fn finish_and_compare(&self, server: &Server) -> ConsistencyReport {
         for (from, to) in self.directions() {
             from.wait_for_all_acks();
@@ -92,6 +96,7 @@ impl Chat {
     }
 }
 
+/// Sets the flag when dropped.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -114,7 +119,7 @@ fn users_chat_and_offline_user_syncs() {
     chat.a.send("cid", "then later");
     for (from, to) in chat.directions() {
         from.wait_for_all_acks();
-        wait_for("all to arrive", SDK_TIMEOUT, || (to.state().received.len() == 20).then_some(()));
+        wait_for("all messages to arrive", SDK_TIMEOUT, || (to.state().received.len() == 20).then_some(()));
         let (sent, received) = (&from.state().sender_log.sent, &to.state().received);
         for (n, (s, r)) in sent.iter().zip(received).enumerate() {
             assert_eq!((r.from.as_str(), r.client_msg_no.as_str()), (from.uid(), s.client_msg_no.as_str()));
@@ -126,25 +131,25 @@ fn users_chat_and_offline_user_syncs() {
     let stored = server.api().person_messages("ann", "bob", 1);
     let mut sent_to_bob = chat.a.state().sender_log.clone();
     sent_to_bob.sent.truncate(20);
-    consistency::compare(&stored, &[&sent_to_bob, &chat.b.state().sender_log]).assert_clean("a chat");
+    consistency::compare(&stored, &[&sent_to_bob, &chat.b.state().sender_log]).assert_clean("person channel");
 
-    // The wrong token is refused for good, and says why.
+    // A login with a wrong token is rejected (status 3) with the reason code 2.
     server.api().set_token("cid", "right", 1);
     let wrong_token = SdkUser::start("cid", "wrong", &server);
-    let refused = wait_for("a refusal", SDK_TIMEOUT, || wrong_token.state().statuses.first().copied());
+    let refused = wait_for("the login to be rejected", SDK_TIMEOUT, || wrong_token.state().statuses.first().copied());
     assert_eq!((refused.0, refused.1), (3, 2));
     drop(wrong_token);
 
     let cid = SdkUser::start("cid", "right", &server);
     cid.wait_until_connected();
-    let list = cid.call(&json!({"order": "conversations"}));
+    let list = cid.call(&json!({"command": "conversations"}));
     let row = &list["rows"][0];
     assert_eq!(list["rows"].as_array().map(Vec::len), Some(1), "{list}");
     assert_eq!((&row["channel"], &row["type"], &row["unread"]), (&json!("ann"), &json!(1), &json!(2)));
     assert_eq!(row["last"]["text"], "then later");
-    let page = cid.call(&json!({"order": "messages", "peer": "ann", "start": 0, "end": 0, "limit": 30, "mode": 0}));
+    let page = cid.call(&json!({"command": "messages", "peer": "ann", "start": 0, "end": 0, "limit": 30, "mode": 0}));
     let page: Vec<ReceivedMessage> =
-        page["rows"].as_array().expect("rows").iter().map(ReceivedMessage::parse).collect();
+        page["rows"].as_array().expect("rows is an array").iter().map(ReceivedMessage::parse).collect();
     let texts: Vec<&str> = page.iter().map(|m| m.text.as_str()).collect();
     assert_eq!(texts, ["are you there?", "then later"]);
     let acks: Vec<_> = chat.a.state().sender_log.sent[20..].iter().map(|s| s.ack).collect();
@@ -163,8 +168,8 @@ fn sdk_reconnects_after_crashes_without_message_loss() {
             sleep(0.5);
             server.launch();
             chat.wait_for_connects(crash + 1);
-            // The SDK forgets a message whose copy with the old keys is refused. A crash before the other copy is answered would leave
-            // it at that refusal.
+            // The SDK stops tracking a message when the copy with the old keys is rejected. If the next crash came
+            // before the SENDACK for the second copy, the SDK would never resend the message.
             chat.directions().iter().for_each(|(user, _)| user.wait_for_earlier_acks());
         }
         sleep(1.0);
@@ -185,14 +190,14 @@ fn disk_stall_blocks_acks_and_loses_no_acked_message() {
         Server::service(token_auth_options().shorten_timeout("send", 3_000).arg("--test-stall-file").arg(&stall));
     let chat = Chat::start(&server);
     let acked_counts = || chat.directions().map(|(p, _)| p.state().sender_log.acked());
-    // It could not come back on a stalled disk.
+    // A killed node could not restart while the disk is stalled.
     server.victim.suspend_kills();
     chat.keep_sending_during(|| {
         sleep(1.0);
-        fs::write(&stall, "").expect("the disk stalls");
-        // Answers to earlier messages may still be on their way, however long that takes.
+        fs::write(&stall, "").expect("failed to create the stall file");
+        // SENDACKs for earlier messages may still arrive at any time, so only later messages are checked.
         let earlier = chat.directions().map(|(user, _)| (user, user.send_count()));
-        // The stall lasts until the server gives up on a SEND of each user and answers SystemError.
+        // Keep the disk stalled until one SEND of each user times out with SystemError.
         for (user, count) in earlier {
             wait_for("a SEND to time out", SDK_TIMEOUT, || {
                 user.state().sender_log.sent.iter().skip(count).any(|s| s.refused).then_some(())
@@ -202,12 +207,12 @@ fn disk_stall_blocks_acks_and_loses_no_acked_message() {
             let later = user.state().sender_log.sent[count..].to_vec();
             assert!(
                 !later.is_empty() && later.iter().all(|s| s.ack.is_none()),
-                "nothing is promised that is not synced"
+                "no message may be acknowledged while the disk is stalled"
             );
         }
         let before = acked_counts();
-        fs::remove_file(&stall).expect("the disk goes on");
-        wait_for("acknowledgements to go on", SDK_TIMEOUT, || {
+        fs::remove_file(&stall).expect("failed to remove the stall file");
+        wait_for("acknowledgments to resume", SDK_TIMEOUT, || {
             let now = acked_counts();
             (now[0] > before[0] && now[1] > before[1]).then_some(())
         });
@@ -236,11 +241,11 @@ fn sdk_reconnects_after_graceful_shutdown_without_message_loss() {
         sleep(1.0);
     });
     let report = chat.finish_and_compare(&server);
-    report.assert_clean("after a graceful stop");
+    report.assert_clean("after a graceful shutdown");
     assert_eq!(report.acked, report.stored, "each message is stored once");
     for (user, _) in chat.directions() {
         let kicked: Vec<_> = user.state().statuses.iter().map(|s| s.0).filter(|s| *s > 1).collect();
-        assert!(kicked.is_empty(), "a stop must not look like a kick: {kicked:?}");
+        assert!(kicked.is_empty(), "a shutdown must not be reported as a kick: {kicked:?}");
     }
-    println!("sdk, graceful stop: {report}");
+    println!("sdk, graceful shutdown: {report}");
 }

@@ -1,15 +1,23 @@
-//! Our replica beside an independent one, the `raft` crate, under the same scripts: who leads, every node's log, what it knows
-//! to be committed, and what became of each proposal are the same after each round.
+//! Differential test against the `raft` crate (raft-rs).
 //!
-//!     cargo test -p wukong-raft compare::                                        a thousand accepted scripts
-//!     COMPARE_SCRIPTS=10000 cargo test -p wukong-raft compare:: -- --nocapture
-//!     COMPARE_SEED=17 cargo test -p wukong-raft compare:: -- --nocapture         one of them, in full
-//!     cargo test -p wukong-raft comparison_detects_mutants                       the comparison itself
+//! Both implementations run the same random scripts. After each round, they must agree on the leader, the log and
+//! commit index of every node, and the outcome of every proposal.
 //!
-//! Votes never race: at most one node campaigns in a round, and time passes only as the script says. What may still depend on
-//! when messages arrive is judged by raft-rs: a script is rejected when raft-rs contradicts itself, because it ends differently
-//! if links deliver at random speed, or because it too, with some order of messages and beats, does exactly what ours did.
-//! Scripts in which it never has a leader are rejected as well. Ours is run in two orders.
+//! ```text
+//! cargo test -p wukong-raft compare::                                     # 1,000 accepted scripts
+//! COMPARE_SCRIPTS=10000 cargo test -p wukong-raft compare:: -- --nocapture
+//! COMPARE_SEED=17 cargo test -p wukong-raft compare:: -- --nocapture      # prints and runs one script
+//! cargo test -p wukong-raft comparison_detects_mutants                    # tests the comparison itself
+//! ```
+//!
+//! Elections never race: at most one node campaigns per round, and time advances only as the script specifies. A result
+//! can still depend on message timing, so a script is rejected (skipped) in these cases:
+//!
+//! - raft-rs gives a different result when the links deliver at random speeds.
+//! - Our result differs, but raft-rs produces exactly our result with some other order of messages and heartbeats.
+//! - raft-rs never elects a leader.
+//!
+//! `Stats` lists all reasons. Our implementation runs each script with two delivery orders.
 
 #![allow(clippy::disallowed_macros, clippy::disallowed_methods)]
 
@@ -25,28 +33,30 @@ use std::panic::catch_unwind;
 use world::{DeliveryOrder, ProposalOutcome, Trace, run_script};
 use wukong_base::mutants::RaftMutant;
 
-/// How many orders of messages raft-rs is given in which to do what ours did.
+/// Number of delivery orders in which raft-rs may reproduce our result before a difference is reported.
 const MESSAGE_ORDERS: u64 = 2_000;
 
+/// Counts the accepted and rejected scripts, and what the accepted ones exercised.
 #[derive(Debug, Default)]
 struct Stats {
     accepted: u64,
-    /// raft-rs ends otherwise in another order of messages.
+    /// Scripts for which the raft-rs result depends on the delivery order.
     rejected_by_order: u64,
-    /// A campaign met, in raft-rs, the lease of a leader that was gone.
+    /// Scripts in which a raft-rs campaign ran into the lease of a former leader.
     rejected_by_lease: u64,
-    /// A restarted node learned a commit index, in raft-rs, before a leader had confirmed its log.
+    /// Scripts in which a restarted raft-rs node learned a commit index before a leader had confirmed its log.
     rejected_by_unconfirmed_commit: u64,
-    /// raft-rs does not come to rest.
+    /// Scripts in which raft-rs never stops sending messages.
     never_idle: u64,
-    /// raft-rs never has a leader.
+    /// Scripts in which raft-rs never elects a leader.
     leaderless: u64,
-    /// Some replica cut proposed entries from its log, in both systems.
+    /// Accepted scripts in which both implementations truncated proposed entries from a log.
     with_truncation: u64,
     rounds: usize,
     proposals: usize,
     committed: usize,
     leader_changes: usize,
+    /// Rounds that ended with more than one node acting as leader.
     two_leaders: usize,
 }
 
@@ -63,7 +73,7 @@ impl Stats {
         self.accepted += 1;
         self.rounds += script.rounds.len();
         self.with_truncation += u64::from(ours_truncated && raft_rs.truncated > 0);
-        let outcomes = &raft_rs.rounds.last().expect("some rounds").outcomes;
+        let outcomes = &raft_rs.rounds.last().expect("a script has at least one round").outcomes;
         self.proposals += outcomes.len();
         self.committed += outcomes.iter().filter(|f| **f == ProposalOutcome::Committed).count();
         let leaders =
@@ -75,7 +85,8 @@ impl Stats {
     }
 }
 
-/// As the messages were sent, mixed, and then in so many looser ways.
+/// Returns delivery order number `order_index`: 0 is FIFO, 1 has random link speeds, and the rest also have random
+/// heartbeats.
 fn order(seed: u64, order_index: u64) -> DeliveryOrder {
     let rng = Rng((seed + 1).wrapping_mul(order_index));
     match order_index {
@@ -85,7 +96,7 @@ fn order(seed: u64, order_index: u64) -> DeliveryOrder {
     }
 }
 
-/// Compares one script; a difference is the error.
+/// Runs the script of `seed` on both implementations. Returns a description of the difference as the error.
 fn compare(seed: u64, mutant: Option<RaftMutant>, order_count: u64, stats: &mut Stats) -> Result<(), String> {
     let script = Script::new(seed);
     let run_raft_rs = |order_index| run_script(RaftRs::new(script.nodes), &script, order(seed, order_index));
@@ -111,7 +122,7 @@ fn compare(seed: u64, mutant: Option<RaftMutant>, order_count: u64, stats: &mut 
         let ours = catch_unwind(|| run_script(OurRaft::new(script.nodes, mutant), &script, order(seed, order_index)));
         let Ok(Ok(ours)) = ours else {
             return Err(format!(
-                "seed {seed}, mix {order_index}: ours fails, or never rests, in\n{}",
+                "seed {seed}, delivery order {order_index}: our implementation panics or never becomes idle in\n{}",
                 format_rounds(&script.rounds)
             ));
         };
@@ -122,7 +133,7 @@ fn compare(seed: u64, mutant: Option<RaftMutant>, order_count: u64, stats: &mut 
                 return Ok(());
             }
             return Err(format!(
-                "seed {seed}, mix {order_index}: different after\n{}",
+                "seed {seed}, delivery order {order_index}: the results differ after\n{}",
                 format_difference(&script, &ours, &first, at)
             ));
         }
@@ -136,7 +147,7 @@ fn format_rounds(rounds: &[Round]) -> String {
     rounds.iter().map(|r| format!("{r:?}\n")).collect()
 }
 
-/// The rounds up to `at`, and what each system made of the last of them.
+/// Formats the rounds up to and including `at`, and the result of round `at` in both implementations.
 fn format_difference(script: &Script, ours: &Trace, raft_rs: &Trace, at: usize) -> String {
     let mut text = format_rounds(&script.rounds[..=at]);
     let (our_result, raft_rs_result) = (&ours.rounds[at], &raft_rs.rounds[at]);
@@ -144,11 +155,11 @@ fn format_difference(script: &Script, ours: &Trace, raft_rs: &Trace, at: usize) 
         text += &format!("node {n} ours    {:?}\n       raft-rs {:?}\n", our_result.nodes[n], raft_rs_result.nodes[n]);
     }
     let outcomes = our_result.outcomes.iter().zip(&raft_rs_result.outcomes).enumerate().filter(|(_, (a, b))| a != b);
-    text + &format!("fates: {:?}", outcomes.collect::<Vec<_>>())
+    text + &format!("differing outcomes: {:?}", outcomes.collect::<Vec<_>>())
 }
 
 fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|n| n.parse().expect("a number"))
+    std::env::var(name).ok().map(|n| n.parse().expect("environment variable must be a number"))
 }
 
 #[test]
@@ -174,12 +185,12 @@ fn behavior_matches_raft_rs() {
             stats.accepted == script_count && stats.rejected() * 4 <= script_count,
             "too many scripts were rejected"
         );
-        assert!(stats.with_truncation * 10 >= script_count, "too few scripts cut a log");
+        assert!(stats.with_truncation * 10 >= script_count, "too few scripts truncate a log");
     }
 }
 
-/// The comparison is worth something: each of these is noticed. Missing are bugs that only show while messages or writes are
-/// under way, and those that pre-vote hides from a lone campaigner.
+/// The list omits mutants that only have an effect while messages or writes are in flight, and mutants that pre-vote
+/// hides when only one node campaigns.
 #[cfg(feature = "mutants")]
 #[test]
 fn comparison_detects_mutants() {
@@ -203,5 +214,5 @@ fn comparison_detects_mutants() {
         first.is_none()
     };
     let survivors: Vec<RaftMutant> = mutants.into_iter().filter(survives).collect();
-    assert!(survivors.is_empty(), "not noticed: {survivors:?}");
+    assert!(survivors.is_empty(), "mutants not detected: {survivors:?}");
 }

@@ -1,4 +1,4 @@
-//! `RaftGroup` as a [`System`]: instant disks, a clock for each node.
+//! Implements [`System`] for our `RaftGroup`. Disk writes complete immediately, and each node has its own clock.
 
 use super::world::{NodeState, Packet, ProposalOutcome, System};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ fn index(r: Replica) -> usize {
 fn payload(entry: &Entry) -> u32 {
     match &entry.body {
         Body::Data(b) => u32::from_le_bytes(b[..].try_into().expect("four bytes")),
-        Body::Config(_) => unreachable!("members do not change here"),
+        Body::Config(_) => unreachable!("these scripts never change the membership"),
     }
 }
 
@@ -56,7 +56,7 @@ impl Disk {
         }
     }
 
-    /// Returns how many entries were cut.
+    /// Applies `op` and returns the number of entries that it truncated.
     fn write(&mut self, op: Op) -> usize {
         match op {
             Op::HardState { epoch, voted_for } => (self.epoch, self.voted_for) = (epoch, voted_for),
@@ -65,21 +65,25 @@ impl Disk {
                     match item {
                         Item::EpochMarker { epoch, at } => self.markers.push((epoch, at)),
                         Item::Entry(e) => {
-                            assert_eq!(e.index, self.entries.len() as u64 + 1, "entries follow each other on disk");
+                            assert_eq!(
+                                e.index,
+                                self.entries.len() as u64 + 1,
+                                "entry indexes on disk must be consecutive"
+                            );
                             self.entries.push(e);
                         }
                     }
                 }
             }
             Op::Truncate(Position { epoch, index }) => {
-                assert!(index >= self.hw, "committed entries were cut");
+                assert!(index >= self.hw, "committed entries were truncated");
                 let len_before = self.entries.len();
                 self.entries.truncate(index as usize);
                 self.markers.retain(|(e, _)| *e <= epoch);
                 return len_before - self.entries.len();
             }
             Op::CommitHint { hw } => self.hw = hw,
-            Op::ApplySnapshot { .. } | Op::Compact { .. } => unreachable!("there are no snapshots here"),
+            Op::ApplySnapshot { .. } | Op::Compact { .. } => unreachable!("these scripts never use snapshots"),
         }
         0
     }
@@ -96,7 +100,7 @@ pub struct OurRaft {
     nodes: Vec<Node>,
     members: Arc<Config>,
     sent: Vec<Packet<Envelope>>,
-    /// Where each was proposed, and what became of it.
+    /// The proposing node and the outcome of each proposal, indexed by its payload.
     proposals: Vec<(usize, ProposalOutcome)>,
     truncated: usize,
 }
@@ -142,7 +146,7 @@ impl OurRaft {
     fn on_output(&mut self, n: usize, output: Output) {
         let node = &mut self.nodes[n];
         match output {
-            // A leader that resigns names a successor, who campaigns: raft-rs has no such message. It is lost.
+            // Drop `EndEpoch`. It makes the successor of a resigning leader campaign, and raft-rs has no equivalent.
             Output::Send(Envelope { message: Message::EndEpoch { .. }, .. }) => {}
             Output::Send(m) => {
                 let is_replication = matches!(m.message, Message::Items { .. } | Message::Diverged { .. });
@@ -156,20 +160,24 @@ impl OurRaft {
                 let entries = Some(node.disk.entries[from as usize - 1..to as usize].to_vec());
                 node.group.step(node.now, Input::LogRead { request, entries });
             }
-            // As raft-rs, which stores its commit index with each write.
+            // Store the commit index immediately, as raft-rs does with each write.
             Output::Committed { hw } => node.disk.hw = hw,
             Output::Outcome { ctx, outcome } => {
                 let result = match outcome {
                     Outcome::Committed { first, last, epoch } => {
                         let e = &node.disk.entries[first as usize - 1];
-                        assert_eq!((first, epoch, u64::from(payload(e))), (last, e.epoch, ctx), "another entry");
+                        assert_eq!(
+                            (first, epoch, u64::from(payload(e))),
+                            (last, e.epoch, ctx),
+                            "the outcome refers to a different entry"
+                        );
                         ProposalOutcome::Committed
                     }
                     Outcome::Unknown => ProposalOutcome::Unknown,
-                    Outcome::Refused { .. } => panic!("a leader refused {ctx}: {outcome:?}"),
+                    Outcome::Refused { .. } => panic!("the leader rejected proposal {ctx}: {outcome:?}"),
                 };
                 let proposal = &mut self.proposals[ctx as usize];
-                assert_eq!(*proposal, (n, ProposalOutcome::Pending), "a second outcome: {outcome:?}");
+                assert_eq!(*proposal, (n, ProposalOutcome::Pending), "second outcome for one proposal: {outcome:?}");
                 proposal.1 = result;
             }
             Output::Alarm(
@@ -240,14 +248,14 @@ impl System for OurRaft {
         self.nodes[n].group.is_leader()
     }
 
-    /// Judged by raft-rs alone.
+    /// Only the raft-rs result is used to reject a script.
     fn has_stale_leader_lease(&self, _: usize) -> bool {
         false
     }
 
     fn state(&self, n: usize) -> NodeState {
         let node = &self.nodes[n];
-        assert_eq!(node.group.log().end().index, node.disk.entries.len() as u64, "all is written");
+        assert_eq!(node.group.log().end().index, node.disk.entries.len() as u64, "the whole log must be on disk");
         NodeState {
             is_leader: self.is_leader(n),
             leader: node.group.leader().map(index),

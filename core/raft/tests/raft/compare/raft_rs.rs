@@ -1,16 +1,17 @@
-//! The `raft` crate (raft-rs) as a [`System`]: pre-vote and quorum checks on, as we have them, and storage in memory.
+//! Implements [`System`] for the `raft` crate (raft-rs), with in-memory storage. Pre-vote and check-quorum are enabled,
+//! as in our implementation.
 
 use super::world::{NodeState, Packet, ProposalOutcome, System};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole, Storage as _};
 
-/// A lease and the interval of quorum checks, in ticks.
+/// Duration of the leader lease and interval of the quorum check, in ticks.
 const LEASE_TICKS: usize = 8;
-/// No election timeout ever runs out by itself.
+/// An election timeout, in ticks, that never expires. Nodes campaign only when the script says so.
 const NEVER: usize = 1 << 40;
 
-/// Where and when something was proposed.
+/// A proposal with its proposing node and its log position.
 struct Proposal {
     node: usize,
     term: u64,
@@ -31,18 +32,19 @@ pub struct RaftRs {
     truncated: usize,
 }
 
-/// Entries without a payload begin a term; we have marks for that.
+/// Returns the payloads of `entries`, skipping the empty entry that starts each term. Our log uses epoch markers
+/// instead.
 fn payloads(entries: &[Entry]) -> impl Iterator<Item = u32> + '_ {
     let non_empty = entries.iter().filter(|e| !e.data.is_empty());
     non_empty.map(|e| u32::from_le_bytes(e.data[..].try_into().expect("four bytes")))
 }
 
 fn stored_entries(storage: &MemStorage, from: u64) -> Vec<Entry> {
-    let end = storage.last_index().expect("in memory") + 1;
+    let end = storage.last_index().expect("in-memory storage cannot fail") + 1;
     if from == end {
         return Vec::new();
     }
-    storage.entries(from, end, None, raft::GetEntriesContext::empty(false)).expect("in memory")
+    storage.entries(from, end, None, raft::GetEntriesContext::empty(false)).expect("in-memory storage cannot fail")
 }
 
 fn boot(n: usize, storage: MemStorage) -> RawNode<MemStorage> {
@@ -81,7 +83,8 @@ impl RaftRs {
                     | MessageType::MsgRequestPreVoteResponse
             );
             if vote {
-                // A hint at what is committed, which Raft does not have: nodes learn it here from leaders only.
+                // Remove the commit hint that raft-rs adds to vote messages. It is not part of Raft, and in this test
+                // nodes learn the commit index only from leaders.
                 (m.commit, m.commit_term) = (0, 0);
             }
             let is_replication = m.get_msg_type() == MessageType::MsgAppend;
@@ -94,10 +97,10 @@ impl RaftRs {
         let storage = &self.nodes[n].storage;
         let overwritten = stored_entries(storage, first.index);
         self.truncated += payloads(&overwritten).count();
-        storage.wl().append(entries).expect("in memory");
+        storage.wl().append(entries).expect("in-memory storage cannot fail");
     }
 
-    /// Does what the node has ready: writes, sends, applies.
+    /// Processes all `Ready` states of node `n`: writes entries, sends messages and applies committed entries.
     fn drain(&mut self, n: usize) {
         while self.nodes[n].raft.has_ready() {
             let mut ready = self.nodes[n].raft.ready();
@@ -120,7 +123,7 @@ impl RaftRs {
         self.update_outcomes(n);
     }
 
-    /// What `n` can say now of what was proposed there.
+    /// Resolves the pending proposals of node `n` that have committed or whose leadership has ended.
     fn update_outcomes(&mut self, n: usize) {
         let raft = &self.nodes[n].raft.raft;
         let (is_leader, term, committed) = (raft.state == StateRole::Leader, raft.term, raft.raft_log.committed);
@@ -145,7 +148,7 @@ impl System for RaftRs {
     }
 
     fn receive(&mut self, to: usize, message: Message) {
-        self.nodes[to].raft.step(message).expect("a message of a member");
+        self.nodes[to].raft.step(message).expect("the sender is a member");
         self.drain(to);
     }
 
@@ -155,14 +158,14 @@ impl System for RaftRs {
 
     fn propose(&mut self, n: usize, payload: u32) {
         let node = &mut self.nodes[n].raft;
-        node.propose(Vec::new(), payload.to_le_bytes().to_vec()).expect("a leader takes proposals");
+        node.propose(Vec::new(), payload.to_le_bytes().to_vec()).expect("a leader accepts proposals");
         let (term, index) = (node.raft.term, node.raft.raft_log.last_index());
         self.proposals.push(Proposal { node: n, term, index, outcome: ProposalOutcome::Pending });
         self.drain(n);
     }
 
     fn campaign(&mut self, n: usize) {
-        self.nodes[n].raft.campaign().expect("never fails");
+        self.nodes[n].raft.campaign().expect("campaign cannot fail");
         self.drain(n);
     }
 

@@ -1,6 +1,7 @@
-//! What is done to a group, decided before either system runs: a seed gives the same script for ever.
+//! Generates the scripts for the comparison. A script depends only on its seed, not on the behavior of either
+//! implementation.
 
-/// `SplitMix64`.
+/// The `SplitMix64` random number generator.
 #[derive(Clone, Debug)]
 pub struct Rng(pub u64);
 
@@ -21,7 +22,7 @@ impl Rng {
     }
 }
 
-/// Some of the nodes, one bit each.
+/// A set of node indexes, as a bit mask.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct NodeSet(pub u8);
 
@@ -37,22 +38,22 @@ impl core::fmt::Debug for NodeSet {
     }
 }
 
-/// One round; its steps happen in the order of the fields.
+/// One round of a script. Its steps run in the order of the fields.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// Whom each node reaches. Stays so for the whole round.
+    /// For each node, the nodes that receive its messages during this round.
     pub reachable: Vec<NodeSet>,
-    /// No entries get through to them.
+    /// Nodes that receive no replication messages.
     pub replication_blocked: NodeSet,
-    /// Loses everything but its disk.
+    /// A node that restarts and loses all state that is not on disk.
     pub restart: Option<usize>,
-    /// Proposals at each node that leads, before anyone misses it.
+    /// Number of proposals to each current leader, before any time passes in this round.
     pub early_proposals: usize,
-    /// Nodes for which time passes: three times what a lease or a quorum check lasts.
+    /// Nodes whose clock advances, by three times the lease duration (which is also the quorum check interval).
     pub ticking: NodeSet,
-    /// The one node whose election timeout runs out.
+    /// The only node whose election timeout expires.
     pub campaigner: Option<usize>,
-    /// Proposals at each node that leads then.
+    /// Number of proposals to each leader after the campaign.
     pub late_proposals: usize,
 }
 
@@ -76,7 +77,7 @@ impl Script {
         let mut last_campaigner = rng.below(nodes);
         let mut rounds: Vec<Round> =
             (0..4 + rng.below(8)).map(|_| generate_round(&mut rng, nodes, &mut last_campaigner)).collect();
-        // At last everybody hears everybody, and what diverged has to be repaired.
+        // The final round is fully connected, so diverged logs must be repaired.
         rounds.push(Round {
             reachable: vec![all; nodes],
             replication_blocked: NodeSet(0),
@@ -90,7 +91,7 @@ impl Script {
     }
 }
 
-/// `last` is who campaigned last: it may lead, which is why it is the one to be cut off rather often.
+/// Generates one round. `last_campaigner` is likely to be the leader, so it is partitioned more often than other nodes.
 fn generate_round(rng: &mut Rng, nodes: usize, last_campaigner: &mut usize) -> Round {
     let all = (1 << nodes) - 1;
     let ticking = match rng.below(10) {
@@ -124,7 +125,7 @@ fn generate_reachability(rng: &mut Rng, nodes: usize, last_campaigner: usize) ->
     for (n, to) in reachable.iter_mut().enumerate() {
         *to &= if group & (1 << n) != 0 { group } else { all & !group };
     }
-    // Single directions on top.
+    // Also break some individual links in one direction.
     let link_loss_percent = match kind {
         8 => 15,
         9 => 25,

@@ -1,19 +1,20 @@
-//! The network between the nodes of either system, and what of them is compared. It knows neither.
+//! Runs a script on either Raft implementation over a simulated network, and records the state to compare.
 //!
-//! What a network may do to both alike: each link delivers in order or not at all, for a whole round. Messages that replicate
-//! entries need the way back too: raft-rs pushes entries to whoever once acknowledged, we send them to whoever asked, so over
-//! a link with one direction they are lost for both. To starved nodes they are always lost, while votes and beats arrive.
+//! For a whole round, each link either delivers in order or drops everything. Replication messages also need the
+//! reverse link: raft-rs pushes entries to any follower that once acknowledged, while our followers fetch them, so the
+//! two would behave differently over a one-way link. Nodes in `Round::replication_blocked` receive votes and
+//! heartbeats, but no replication messages.
 
 use super::script::{Rng, Round, Script};
 use std::collections::VecDeque;
 
-/// Campaigns in a round. The first may only teach the campaigner a newer term.
+/// Number of campaigns per round. The first may fail and only inform the candidate of a newer term.
 const CAMPAIGN_ATTEMPTS: usize = 3;
-/// Enough for a follower to be asked, repaired, and told what is committed.
+/// Number of heartbeat rounds. It is enough to probe a follower, repair its log and send it the commit index.
 const HEARTBEATS: usize = 4;
-/// Three leases: one that was just renewed runs out, and two quorum checks find nobody.
+/// Number of half-lease time steps per round. Three leases let a just-renewed lease expire and two quorum checks fail.
 const TIME_STEPS: usize = 6;
-/// Messages until a round is given up.
+/// Maximum number of messages to deliver while waiting for the network to become idle.
 const MESSAGES_MAX: usize = 5_000;
 
 #[derive(Debug)]
@@ -21,75 +22,79 @@ pub struct Packet<M> {
     pub from: usize,
     pub to: usize,
     pub message: M,
-    /// From a leader, about a follower's log.
+    /// `true` if a leader sends this message to extend or repair a follower's log.
     pub is_replication: bool,
 }
 
-/// What the node where it was proposed says of a proposal.
+/// The outcome of a proposal, as reported by the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalOutcome {
     Pending,
     Committed,
-    /// That node stopped leading before it was committed.
+    /// The node lost leadership before the proposal was committed.
     Unknown,
 }
 
-/// What is compared of a node once nothing is under way.
+/// The state of a node that is compared when no messages are in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeState {
     pub is_leader: bool,
-    /// Whom it takes for the leader, if it is in touch with one. What the others last heard depends on who tells deposed
-    /// leaders' followers of newer terms: our answer to a stale request does, that of raft-rs does not.
+    /// The leader according to this node, or `None` if the node is not connected to a leader. Disconnected nodes are
+    /// not compared, because the implementations differ: our response to a stale request informs a follower of the
+    /// newer term, and that of raft-rs does not.
     pub leader: Option<usize>,
-    /// Payloads in its log, and how many of them it knows to be committed.
+    /// The payloads in the node's log.
     pub log: Vec<u32>,
+    /// Number of payloads that the node knows to be committed.
     pub committed: usize,
 }
 
-/// One of the two systems. Nodes count from 0.
+/// A Raft implementation under test. Node indexes start at 0.
 pub trait System {
     type Message;
 
     fn restart(&mut self, node: usize);
     fn receive(&mut self, to: usize, message: Self::Message);
-    /// What was sent since this was asked last.
+    /// Returns the messages sent since the previous call.
     fn take_sent(&mut self) -> Vec<Packet<Self::Message>>;
     fn propose(&mut self, node: usize, payload: u32);
-    /// Its election timeout runs out; a leader has none.
+    /// Expires the election timeout of `node`, which must not be a leader.
     fn campaign(&mut self, node: usize);
-    /// Half of what a lease lasts passes for `node`. Nobody's election timeout runs out.
+    /// Advances the clock of `node` by half a lease. No election timeout expires.
     fn advance_time(&mut self, node: usize);
-    /// All leaders send a beat; no time to speak of passes.
+    /// Makes every leader send a heartbeat. Only a negligible amount of time passes.
     fn send_heartbeats(&mut self);
     fn is_leader(&self, node: usize) -> bool;
-    /// Whether it would help nobody into office for the sake of a leader that does not lead any more.
+    /// Returns `true` if `node` would reject votes because of the lease of a node that is no longer the leader.
     fn has_stale_leader_lease(&self, node: usize) -> bool;
     fn state(&self, node: usize) -> NodeState;
-    /// Of all proposals, in order.
+    /// Returns the outcomes of all proposals, in the order they were made.
     fn outcomes(&self) -> Vec<ProposalOutcome>;
-    /// Proposed entries that were cut from some log.
+    /// Returns the number of proposed entries that were truncated, summed over all logs.
     fn truncated(&self) -> usize;
 }
 
-/// What is compared after a round.
+/// The state that is compared after each round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoundResult {
     pub nodes: Vec<NodeState>,
     pub outcomes: Vec<ProposalOutcome>,
 }
 
+/// The results of running one script on one implementation.
 #[derive(Debug)]
 pub struct Trace {
     pub rounds: Vec<RoundResult>,
     pub truncated: usize,
-    /// Someone in touch with a campaigner was loyal in vain: then it depends on who told it of the newer term.
+    /// `true` if a neighbor of a candidate still honored the lease of a former leader. The result then depends on which
+    /// node informs it of the newer term.
     pub stale_lease: bool,
-    /// A node that restarted heard what is committed before its log was confirmed anew. Raft-rs goes by what the leader remembers
-    /// of the node, ours by what the node had confirmed in its life.
+    /// `true` if a restarted node learned a commit index before a leader had confirmed its log again. raft-rs relies on
+    /// the progress that the leader remembers, while our implementation relies only on confirmations since the restart.
     pub unconfirmed_commit: bool,
 }
 
-/// Messages went on and on.
+/// Error: the nodes did not stop sending messages within `MESSAGES_MAX`.
 #[derive(Debug)]
 pub struct NeverIdle;
 
@@ -100,19 +105,19 @@ struct World<S: System> {
     proposed: u32,
     stale_lease: bool,
     unconfirmed_commit: bool,
-    /// Restarted, and its log not confirmed by a leader since.
+    /// For each node, `true` if it has restarted and no leader has confirmed its log since.
     unconfirmed: Vec<bool>,
     nodes: usize,
 }
 
-/// When messages arrive, apart from the order on one link.
+/// The order of delivery across links. Each single link always delivers in order.
 #[derive(Clone, Debug)]
 pub enum DeliveryOrder {
-    /// First in, first out.
+    /// Messages arrive in the order they were sent.
     Fifo,
-    /// The links differ in speed.
+    /// Each step delivers from a random link.
     RandomLinks(Rng),
-    /// And beats come at any time, as clocks would have it.
+    /// Like `RandomLinks`, and leaders also send heartbeats at random times.
     RandomLinksAndHeartbeats(Rng),
 }
 
@@ -144,30 +149,30 @@ pub fn run_script<S: System>(system: S, script: &Script, order: DeliveryOrder) -
 }
 
 impl<S: System> World<S> {
-    fn run_round(&mut self, run_round: &Round) -> Result<(), NeverIdle> {
-        if let Some(n) = run_round.restart {
+    fn run_round(&mut self, round: &Round) -> Result<(), NeverIdle> {
+        if let Some(n) = round.restart {
             self.system.restart(n);
             self.unconfirmed[n] = true;
         }
-        self.propose(run_round, run_round.early_proposals)?;
+        self.propose(round, round.early_proposals)?;
         for _ in 0..TIME_STEPS {
-            for n in (0..self.nodes).filter(|n| run_round.ticking.contains(*n)) {
+            for n in (0..self.nodes).filter(|n| round.ticking.contains(*n)) {
                 self.system.advance_time(n);
             }
-            self.run_until_idle(run_round)?;
+            self.run_until_idle(round)?;
         }
-        if let Some(n) = run_round.campaigner {
-            let is_neighbor = |m: &usize| *m != n && run_round.is_connected(n, *m);
+        if let Some(n) = round.campaigner {
+            let is_neighbor = |m: &usize| *m != n && round.is_connected(n, *m);
             self.stale_lease |= (0..self.nodes).filter(is_neighbor).any(|m| self.system.has_stale_leader_lease(m));
             for _ in 0..CAMPAIGN_ATTEMPTS {
                 if !self.system.is_leader(n) {
                     self.system.campaign(n);
-                    self.run_until_idle(run_round)?;
+                    self.run_until_idle(round)?;
                 }
             }
         }
-        self.run_heartbeats(run_round)?;
-        self.propose(run_round, run_round.late_proposals)
+        self.run_heartbeats(round)?;
+        self.propose(round, round.late_proposals)
     }
 
     fn state(&self, round: &Round, n: usize) -> NodeState {
@@ -178,7 +183,7 @@ impl<S: System> World<S> {
         state
     }
 
-    /// Whether it and someone who leads hear each other.
+    /// Returns `true` if node `n` is connected in both directions to some leader.
     fn is_connected_to_leader(&self, round: &Round, n: usize) -> bool {
         (0..self.nodes).any(|l| self.system.is_leader(l) && round.is_connected(n, l))
     }
@@ -204,7 +209,7 @@ impl<S: System> World<S> {
         Ok(())
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers messages until none is in flight.
     fn run_until_idle(&mut self, round: &Round) -> Result<(), NeverIdle> {
         let reaches = |from: usize, to: usize| from == to || round.reachable[from].contains(to);
         let mut heartbeats_left = HEARTBEATS;

@@ -1,4 +1,4 @@
-//! S99: random faults on a random schedule, with the checks of the transcripts after every step.
+//! Chaos test (scenario S99): runs random commands and faults, and checks the transcript invariants after every step.
 
 use super::command;
 use super::file::Transcript;
@@ -9,10 +9,10 @@ use wukong_base::mutants::RaftMutant;
 use wukong_raft::config::Replica;
 use wukong_raft::group::Role;
 
-/// A world, and what happened in it so far.
+/// A simulated cluster and the commands that it has run so far.
 pub type Run = (World, Vec<String>);
 
-/// SplitMix64.
+/// The `SplitMix64` random number generator.
 #[derive(Debug)]
 pub struct Rng(pub u64);
 
@@ -29,7 +29,7 @@ impl Rng {
     }
 }
 
-/// One run; what it did and which invariant it broke, if it did.
+/// Runs one random script on an elected group. On a violation, returns a report with the script.
 pub fn run_elected(seed: u64, mutant: Option<RaftMutant>) -> Result<(), String> {
     let mut rng = Rng(seed);
     let mut world = World::with_mutant(mutant);
@@ -43,7 +43,8 @@ pub fn run_elected(seed: u64, mutant: Option<RaftMutant>) -> Result<(), String> 
     run_random_steps(seed, &mut rng, (world, script), 80)
 }
 
-/// Random futures of the state in which a transcript ends; what one of them did and broke, if it did.
+/// Runs a transcript and then continues with random steps from its final state. On a violation, returns a report with
+/// the script.
 pub fn run_after_transcript(name: &str, text: &str, seed: u64) -> Result<(), String> {
     let mut world = World::default();
     Transcript::parse(text).run(&mut world, false);
@@ -63,7 +64,7 @@ pub fn run_after_transcript(name: &str, text: &str, seed: u64) -> Result<(), Str
     }
 }
 
-/// Random faults, then peace: there is one leader, and all members are equal.
+/// Runs `steps` random commands and then heals all faults. The group must then have one leader and identical replicas.
 fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, steps: usize) -> Result<(), String> {
     for step in 0..steps {
         script.push(random_fault(rng, &world, step));
@@ -82,8 +83,8 @@ fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, step
         command::run(&mut world, &line);
         script.push(line);
     }
-    // Of two voters one may be damaged: then nobody can be elected to repair it. Nor is anything promised to a group that a
-    // transcript made lose what was committed; but it comes to rest.
+    // Liveness is not required in two cases. If one of two voters is corrupt, no leader can be elected to repair it.
+    // And if a transcript made the group lose committed entries, the group only has to become idle.
     let corrupt = |n: &super::world::Node| n.group.as_ref().is_some_and(|c| c.role() == Role::Corrupt);
     let expect_liveness =
         !world.nodes.iter().any(corrupt) && !world.invariants.allowed_alarms.iter().any(|a| a == "TruncateBelowCommit");
@@ -92,8 +93,15 @@ fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, step
     }
     if expect_liveness && world.invariants.violations.is_empty() {
         let leader = world.nodes.iter().find(|n| n.group.as_ref().is_some_and(|c| c.is_leader())).expect("one leader");
-        let members: Vec<String> =
-            leader.group.as_ref().expect("up").membership().members().iter().map(|r| name(*r)).collect();
+        let members: Vec<String> = leader
+            .group
+            .as_ref()
+            .expect("the leader is running")
+            .membership()
+            .members()
+            .iter()
+            .map(|r| name(*r))
+            .collect();
         let line = format!("expect equal {}", members.join(","));
         command::run(&mut world, &line);
         script.push(line);
@@ -101,7 +109,7 @@ fn run_random_steps(seed: u64, rng: &mut Rng, (mut world, mut script): Run, step
     if world.invariants.violations.is_empty() { Ok(()) } else { Err(failure_report(seed, &script, &world)) }
 }
 
-/// A command, or another order of what is on its way.
+/// Runs a command, or reorders the messages in flight if `line` is `shuffle`.
 pub fn apply_fault(rng: &mut Rng, world: &mut World, line: &str) {
     if line != "shuffle" {
         return command::run(world, line);
@@ -121,7 +129,7 @@ pub fn failure_report(seed: u64, script: &[String], world: &World) -> String {
     format!("seed {seed}\n  {script}\n{last}  VIOLATION: {}\n", world.invariants.violations.join("\n  VIOLATION: "))
 }
 
-/// One random command.
+/// Generates a random command: a fault, a request or a time step.
 pub fn random_fault(rng: &mut Rng, world: &World, step: usize) -> String {
     let all: Vec<Replica> = world.nodes.iter().map(|n| n.me).collect();
     let any_node = |rng: &mut Rng| name(rng.choose(&all));

@@ -1,4 +1,4 @@
-//! Invariants that hold after every step, whatever the script does.
+//! Safety invariants that are checked after every step of every script.
 
 use super::names::{format_position, name};
 use super::print;
@@ -10,26 +10,31 @@ use wukong_raft::config::Replica;
 use wukong_raft::group::{Alarm, Op, Outcome};
 use wukong_raft::message::{Body, Envelope, Item, Message};
 
-/// What is known of the whole group.
+/// Global history of the group, against which each event is checked.
 #[derive(Debug, Default)]
 pub struct Invariants {
     pub violations: Vec<String>,
-    /// Alarms that the script provokes.
+    /// Alarms that the script triggers on purpose. Any other alarm is a violation.
     pub allowed_alarms: Vec<String>,
     pub alarms: Vec<String>,
+    /// The outcome of each resolved request, by label.
     pub outcomes: BTreeMap<String, String>,
+    /// The read index of each completed read, by label. `None` means that the read was rejected.
     pub reads: BTreeMap<String, Option<u64>>,
-    /// Everything up to here is committed.
+    /// The highest index that any leader has committed.
     pub hw: u64,
+    /// The leader of each epoch, with its incarnation.
     leaders: BTreeMap<u64, (Replica, u64)>,
     items: BTreeMap<Position, Body>,
+    /// The index of the marker of each epoch.
     markers: BTreeMap<u64, u64>,
+    /// The epoch of the committed entry at each index.
     committed: BTreeMap<u64, Epoch>,
     last_hw: BTreeMap<Replica, u64>,
     resolved: BTreeMap<u64, ()>,
-    /// What each proposal holds.
+    /// The payloads of each proposal, by request context.
     proposals: BTreeMap<u64, Vec<String>>,
-    /// What was committed when a read began.
+    /// The value of `hw` when each read started, by request context.
     hw_at_read_start: BTreeMap<u64, u64>,
 }
 
@@ -54,7 +59,7 @@ impl Invariants {
         let (first, first_incarnation) = *self.leaders.entry(epoch).or_insert((r, incarnation));
         if (first, first_incarnation) != (r, incarnation) {
             self.fail(format!(
-                "epoch {epoch} is led by {} (process {first_incarnation}) and {} (process {incarnation})",
+                "two leaders in epoch {epoch}: {} (incarnation {first_incarnation}), {} (incarnation {incarnation})",
                 name(first),
                 name(r)
             ));
@@ -68,7 +73,11 @@ impl Invariants {
                 Item::EpochMarker { epoch, at } => {
                     let first = *self.markers.entry(epoch.0).or_insert(*at);
                     if first != *at {
-                        self.fail(format!("{} writes marker {} at {at}, elsewhere it is at {first}", name(r), epoch.0));
+                        self.fail(format!(
+                            "{} writes marker {} at {at}, but it was first written at {first}",
+                            name(r),
+                            epoch.0
+                        ));
                     }
                 }
                 Item::Entry(e) => self.check_entry(r, Position { epoch: e.epoch, index: e.index }, &e.body),
@@ -80,16 +89,17 @@ impl Invariants {
         let first = self.items.entry(p).or_insert_with(|| body.clone());
         if first != body {
             let (a, b) = (print::body(first), print::body(body));
-            self.fail(format!("{} has {b} at {}, elsewhere it is {a}", name(r), format_position(p)));
+            self.fail(format!("{} has {b} at {}, but {a} was first written there", name(r), format_position(p)));
         }
     }
 
-    /// Promises are durable before anything of their epoch leaves; nothing that is not durable is claimed.
+    /// Checks that the epoch and vote are durable before a message depends on them, and that reported durable positions
+    /// are on disk.
     pub fn on_send(&mut self, node: &Node, m: &Envelope) {
         let node_name = name(node.me);
         if m.epoch > node.disk.epoch {
             self.fail(format!(
-                "{node_name} sends {} of epoch {} but promised {}",
+                "{node_name} sends {} in epoch {}, but its durable epoch is {}",
                 m.message.name(),
                 m.epoch.0,
                 node.disk.epoch.0
@@ -97,10 +107,10 @@ impl Invariants {
         }
         match &m.message {
             Message::VoteResp { granted: true } if node.disk.voted_for != Some(m.to) || node.disk.epoch != m.epoch => {
-                self.fail(format!("{node_name} votes for {} before that is durable", name(m.to)));
+                self.fail(format!("{node_name} grants a vote to {} before the vote is durable", name(m.to)));
             }
             Message::VoteReq { .. } if node.disk.voted_for != Some(node.me) => {
-                self.fail(format!("{node_name} asks for votes before its own is durable"));
+                self.fail(format!("{node_name} requests votes before its own vote is durable"));
             }
             Message::Fetch(f) => self.check_durable_claim(node, f.durable),
             Message::FenceResp { durable, .. } => self.check_durable_claim(node, *durable),
@@ -113,7 +123,7 @@ impl Invariants {
         let contains = |d: &super::disk::Disk| d.log.contains(p) || is_below_base(d);
         if !contains(&node.disk) || !contains(&node.memory) {
             self.fail(format!(
-                "{} claims {}, its disk has {}",
+                "{} reports {} as durable, but its disk has {}",
                 name(node.me),
                 format_position(p),
                 print::log_summary(&node.disk.log)
@@ -121,21 +131,25 @@ impl Invariants {
         }
     }
 
-    /// What is committed never changes, and a leader commits only what a quorum has on its disks.
+    /// Checks that committed entries never change, and that a leader commits only entries that a quorum has on disk.
     pub fn on_commit(&mut self, nodes: &[Node], r: Replica, hw: u64) {
-        let node = nodes.iter().find(|n| n.me == r).expect("it commits");
-        let group = node.group.as_ref().expect("it commits");
+        let node = nodes.iter().find(|n| n.me == r).expect("the committing replica exists");
+        let group = node.group.as_ref().expect("the committing replica is running");
         let log = &node.memory.log;
         if hw > log.end().index {
-            self.fail(format!("{} commits {hw} beyond its end {}", name(r), format_position(log.end())));
+            self.fail(format!("{} commits {hw}, beyond its log end {}", name(r), format_position(log.end())));
         }
         for index in 1..=hw {
             let epoch = log.epoch_of(index);
             match self.committed.get(&index) {
-                // Not judged where the log no longer holds it.
+                // Compacted entries cannot be checked.
                 Some(first) if index > log.base.index && *first != epoch => {
-                    let text =
-                        format!("{} commits {}.{index}, epoch {} was committed there", name(r), epoch.0, first.0);
+                    let text = format!(
+                        "{} commits {}.{index}, but an entry of epoch {} was committed at that index",
+                        name(r),
+                        epoch.0,
+                        first.0
+                    );
                     self.fail(text);
                 }
                 None if index > log.base.index => {
@@ -146,7 +160,7 @@ impl Invariants {
         }
         if group.is_leader() {
             let p = Position { epoch: group.epoch(), index: hw };
-            // What was damaged since, or went into a snapshot, was there.
+            // Also count a disk that has since been corrupted, or whose snapshot covers the entry.
             let is_exempt = |d: &super::disk::Disk| d.corrupt || d.log.is_below_base(p);
             let is_on_disk =
                 |r: Replica| nodes.iter().any(|n| n.me == r && (is_exempt(&n.disk) || n.disk.log.contains(p)));
@@ -173,25 +187,25 @@ impl Invariants {
             .map(print::body)
             .collect();
         if found != *batch {
-            let text = format!("{label} is acknowledged at {first}..{last}, where {found:?} is committed");
+            let text = format!("{label} is acknowledged at {first}..{last}, but {found:?} is committed there");
             self.fail(text);
         }
     }
 
     pub fn on_read_result(&mut self, ctx: u64, label: &str, index: Option<u64>) {
         if self.reads.insert(label.to_owned(), index).is_some() {
-            self.fail(format!("{label} has two answers"));
+            self.fail(format!("{label} has two results"));
         }
         let hw_at_start = self.hw_at_read_start.get(&ctx).copied().unwrap_or(0);
         if index.is_some_and(|i| i < hw_at_start) {
-            self.fail(format!("{label} is served at {index:?}, {hw_at_start} was committed before it was asked"));
+            self.fail(format!("{label} is served at {index:?}, but {hw_at_start} was committed before it started"));
         }
     }
 
     pub fn on_alarm(&mut self, r: Replica, alarm: Alarm) {
         let text = format!("{alarm:?}");
         if !self.allowed_alarms.contains(&text) {
-            self.fail(format!("{} raises {text}", name(r)));
+            self.fail(format!("{} raises unexpected alarm {text}", name(r)));
         }
         self.alarms.push(text);
     }
@@ -200,23 +214,23 @@ impl Invariants {
         let Some(group) = &node.group else { return };
         let node_name = name(node.me);
         if is_tick && group.deadline() <= now {
-            self.fail(format!("{node_name} wants to be woken at {:?}, it is {now:?}: a busy loop", group.deadline()));
+            self.fail(format!("busy loop: {node_name} has deadline {:?} after a tick at {now:?}", group.deadline()));
         }
         let previous_hw = self.last_hw.insert(node.me, group.hw()).unwrap_or(0);
         if group.hw() < previous_hw {
-            self.fail(format!("{node_name} takes back its commit index, {previous_hw} to {}", group.hw()));
+            self.fail(format!("{node_name} decreases its commit index from {previous_hw} to {}", group.hw()));
         }
         if group.log() != &node.memory.log {
-            self.fail(format!("{node_name} has {:?} in memory and wrote {:?}", group.log(), node.memory.log));
+            self.fail(format!("{node_name} has {:?} in memory but wrote {:?}", group.log(), node.memory.log));
         }
         if group.epoch() != node.memory.epoch || group.voted_for() != node.memory.voted_for {
-            self.fail(format!("{node_name} keeps another promise than it wrote"));
+            self.fail(format!("{node_name} has a different epoch or vote in memory than it wrote"));
         }
         let current = node.memory.configs.last().expect("a group has a config");
         let elected = group.config_index() > 0 || group.membership().version == current.1.version;
         if elected && group.config_index() != current.0 {
             self.fail(format!(
-                "{node_name} has the config of {} in force, its log says {}",
+                "{node_name} uses the config at index {}, but the latest config in its log is at {}",
                 group.config_index(),
                 current.0
             ));

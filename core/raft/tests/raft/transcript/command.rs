@@ -1,18 +1,47 @@
-//! The commands of a transcript. `A,B` stands for several replicas; `[..]` may be left out.
+//! Parses and runs the commands of a transcript.
 //!
-//! - `cluster voters=A,B,C [learners=D] [mode=assigned] [lease=on] [preferred=A] [seed=1] [tail=, fetch=, uncommitted=, ..]`: a new
-//!   world. `join E`: one more, empty. `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]`: starts on two entries of epoch 1
-//!   and one of epoch 3. `alarms X`: what the script provokes.
-//! - `time 250ms [msgs]`: deadlines fire in order, everything is delivered. `stabilize [msgs]`: the same without time.
-//!   `timeout A`: A's next deadline, before those of others.
-//! - `deliver|drop|dup [A>B] [Kind] [n] [last]`: what is on the way, as it is now. `queue` prints it. `partition|hold A`, `A-B`, `A>B
-//!   [Kind]`: lost, or kept; `heal [..]`. `send A>B Kind e=1 ..`: a message that nobody sent.
-//! - `disk A hold|ok|complete [n]|fail|fail-reads n|corrupt-snapshots n|corrupt keep=3`; `crash A [keep=n]`: with n of the writes in
-//!   flight done; `restart A`, `pause A`, `resume A`.
-//! - `propose A x [y ..]`: one batch. `read|lease-read A r1`, `transfer A B`, `config A add-learner|remove-learner|promote|remove D`,
-//!   `config A replace B,C,D`, `snapshot A [size=] [keep=]`, `fence A epoch=2`, `assign A epoch=2 leader=B voters=.. [out=]
-//!   [learners=] [version=] [incarnation=]`, `handover A B`, `peer-up A B`.
-//! - `state [A]`, `log A`, and `expect ..` (see there).
+//! `A,B` is a list of replicas, `A>B` is the link from A to B, and `[..]` marks optional arguments.
+//!
+//! Setup:
+//!
+//! - `cluster voters=A,B,C [learners=D] [mode=assigned] [lease=on] [preferred=A] [seed=1]` creates a new cluster.
+//!   `tail=`, `fetch=`, `uncommitted=`, `unsynced=`, `reads=` and `catch-up=` override its `Bounds`.
+//! - `join E` adds a replica with an empty disk.
+//! - `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]` restarts A from the given state. This log has two entries
+//!   of epoch 1 and one of epoch 3.
+//! - `alarms X` allows the alarm X, which is otherwise a violation.
+//!
+//! Time (`msgs` prints each delivered message):
+//!
+//! - `time 250ms [msgs]` advances the time, fires deadlines in order and delivers all messages.
+//! - `stabilize [msgs]` delivers all messages without advancing the time.
+//! - `timeout A` fires the next deadline of A, even if other replicas have earlier ones.
+//!
+//! Network:
+//!
+//! - `deliver|drop|dup [A>B] [Kind] [n] [last]` acts on the matching messages that are in flight. `queue` prints all
+//!   messages in flight.
+//! - `partition|hold LINKS [Kind]` drops or delays messages until `heal [LINKS]`. `LINKS` is `A`, `A-B` or `A>B`.
+//! - `send A>B Kind e=1 ..` injects a forged message.
+//!
+//! Disks and processes:
+//!
+//! - `disk A hold|ok|complete [n]|fail|fail-reads n|corrupt-snapshots n|corrupt keep=3` controls the disk of A.
+//! - `crash A [keep=n]` crashes A. The first n writes in flight reach the disk.
+//! - `restart A`, `pause A`, `resume A`.
+//!
+//! Requests:
+//!
+//! - `propose A x [y ..]` proposes one batch.
+//! - `read|lease-read A r1`, `transfer A B`, `snapshot A [size=] [keep=]`, `peer-up A B`.
+//! - `config A add-learner|remove-learner|promote|remove D`, `config A replace B,C,D`.
+//! - `fence A epoch=2`, `handover A B` and `assign A epoch=2 leader=B voters=.. [out=] [learners=] [version=]
+//!   [incarnation=]` act as the slot leader.
+//!
+//! Inspection:
+//!
+//! - `state [A]` and `log A` print the state and the log.
+//! - `expect ..` asserts a condition (see `expect.rs`).
 
 use super::names::{name, parse_duration, replica, replicas};
 use super::world::{LinkRule, World};
@@ -24,18 +53,18 @@ use wukong_raft::config::{ConfChange, Config, Replica};
 use wukong_raft::group::Input;
 use wukong_raft::message::{Body, Entry, Envelope, Item, Message, Snapshot};
 
-/// The words of a command.
+/// The whitespace-separated words of a command. Word 0 is the command name.
 #[derive(Clone, Debug)]
 pub struct Args(Vec<String>);
 
 impl Args {
-    /// The nth word that is no `key=value`.
+    /// Returns the `n`th positional word. `key=value` words are skipped.
     pub fn get(&self, n: usize) -> Option<&str> {
         self.0.iter().filter(|w| !w.contains('=')).nth(n).map(String::as_str)
     }
 
     pub fn at(&self, n: usize) -> &str {
-        self.get(n).unwrap_or_else(|| panic!("too few words: {:?}", self.0))
+        self.get(n).unwrap_or_else(|| panic!("too few arguments: {:?}", self.0))
     }
 
     pub fn starting_at(&self, n: usize) -> Vec<&str> {
@@ -51,11 +80,11 @@ impl Args {
     }
 
     pub fn number(&self, key: &str) -> Option<u64> {
-        self.key(key).map(|v| v.parse().unwrap_or_else(|_| panic!("{key} is no number: {v}")))
+        self.key(key).map(|v| v.parse().unwrap_or_else(|_| panic!("{key} is not a number: {v}")))
     }
 }
 
-/// Runs one command; what it prints is in `world.out`.
+/// Runs one command and appends its output to `world.out`.
 pub fn run(world: &mut World, line: &str) {
     let args = Args(line.split_whitespace().map(str::to_owned).collect());
     let verb = args.at(0).to_owned();
@@ -71,7 +100,6 @@ pub fn run(world: &mut World, line: &str) {
             world.show_timestamps = false;
         }
         "stabilize" => world.run_until_idle(),
-        // The timers of these fire now, whatever those of others say.
         "timeout" => replicas(args.at(1)).into_iter().for_each(|r| world.fire_timer(r)),
         "deliver" | "drop" | "dup" => cmd_messages(world, &verb, &args),
         "queue" => {
@@ -135,19 +163,19 @@ fn cmd_cluster(world: &mut World, args: &Args) {
     bounds.catch_up_entries = args.number("catch-up").unwrap_or(bounds.catch_up_entries);
     let config = Config { learners: list("learners"), ..Config::with_voters(list("voters")) };
     let members = config.members();
-    // Assigned groups learn their members from the slot.
+    // Assigned groups receive their membership from the slot leader.
     s.config = Arc::new(if s.assigned { Config::default() } else { config });
     members.into_iter().for_each(|r| world.add(r));
 }
 
-/// Starts a replica anew on a given stored state.
+/// Restarts a replica from the stored state that the arguments describe.
 fn cmd_node(world: &mut World, args: &Args) {
     let r = replica(args.at(1));
     let mut stored = super::disk::Disk::empty(Arc::clone(&world.settings.config));
     let mut items = Vec::new();
     let mut index = 0;
     for run in args.key("log").unwrap_or("-").split(',').filter(|r| *r != "-") {
-        let (epoch, count) = run.split_once('x').expect("epoch x count");
+        let (epoch, count) = run.split_once('x').expect("log runs have the form EPOCHxCOUNT");
         let epoch = Epoch(epoch.parse().expect("an epoch"));
         items.push(Item::EpochMarker { epoch, at: index });
         for _ in 0..count.parse().expect("a count") {
@@ -167,7 +195,8 @@ fn cmd_node(world: &mut World, args: &Args) {
     world.start(r);
 }
 
-/// `A>B`, a message kind, how many: what of the queue is meant.
+/// Delivers, drops or duplicates messages in flight. The optional arguments select them by link (`A>B`), kind and
+/// count.
 fn cmd_messages(world: &mut World, verb: &str, args: &Args) {
     let link = args.get(1).filter(|w| w.contains('>')).and_then(|w| w.split_once('>'));
     let kind = args
@@ -205,7 +234,8 @@ fn cmd_messages(world: &mut World, verb: &str, args: &Args) {
     }
 }
 
-/// `A`: all its links. `A-B`: both ways. `A>B`: one way. A kind after it: only those messages.
+/// Adds or removes link rules. `A` selects all links of A, `A-B` both directions, and `A>B` one direction. An optional
+/// message kind restricts the rule to those messages.
 fn cmd_links(world: &mut World, verb: &str, args: &Args) {
     if verb == "heal" && args.get(1).is_none() {
         return world.rules.clear();
@@ -246,7 +276,7 @@ fn cmd_disk(world: &mut World, args: &Args) {
                 }
             }
             "fail" => {
-                // What comes after a failed write is not written either.
+                // The writes queued after the failed one are discarded too.
                 let failed = world.node_mut(r).writes.drain(..).next();
                 if let Some((token, _)) = failed {
                     world.step(r, Input::PersistFailed(token));
@@ -254,16 +284,17 @@ fn cmd_disk(world: &mut World, args: &Args) {
             }
             "fail-reads" => world.node_mut(r).failing_reads = args.at(3).parse().expect("a count"),
             "corrupt-snapshots" => world.node_mut(r).corrupt_snapshots = args.at(3).parse().expect("a count"),
-            // Down: what it acknowledged is gone from some place on, and it notices.
+            // Removes the entries after `keep` from the disk of a crashed replica. The replica detects this at startup,
+            // unless `undetected` is given.
             "corrupt" => {
                 let node = world.node_mut(r);
                 assert!(node.group.is_none(), "`disk corrupt` requires a crashed replica");
-                let index = args.number("keep").expect("keep");
+                let index = args.number("keep").expect("`disk corrupt` requires keep=N");
                 let epoch = node.disk.log.epoch_of(index);
                 node.disk.truncate(Position { epoch, index });
                 node.disk.corrupt = !args.has("undetected");
             }
-            other => panic!("unknown: disk {other}"),
+            other => panic!("unknown disk command {other}"),
         }
     }
 }
@@ -313,7 +344,7 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
             Input::ProposeConfig { ctx, change }
         }
         "snapshot" => {
-            let group = world.node(r).group.as_ref().expect("up");
+            let group = world.node(r).group.as_ref().expect("`snapshot` requires a running replica");
             let index = args.number("at").unwrap_or(group.hw());
             let base = Position { epoch: group.log().epoch_of(index), index };
             let configs = &world.node(r).memory.configs;
@@ -331,7 +362,7 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
             from: super::names::SLOT_LEADER,
             to: r,
             from_incarnation: Incarnation(1),
-            epoch: Epoch(args.number("epoch").expect("epoch")),
+            epoch: Epoch(args.number("epoch").expect("`fence` requires epoch=N")),
             message: Message::Fence,
         }),
         "handover" => Input::Handover { target: replica(args.at(2)) },
@@ -346,7 +377,7 @@ fn parse_assignment(world: &World, args: &Args) -> Arc<Assignment> {
         .key("leader")
         .map(replica)
         .map(|l| (l, Incarnation(args.number("incarnation").unwrap_or_else(|| world.node(l).incarnation))));
-    let epoch = args.number("epoch").expect("epoch");
+    let epoch = args.number("epoch").expect("`assign` requires epoch=N");
     Arc::new(Assignment {
         generation: 1,
         epoch: Epoch(epoch),

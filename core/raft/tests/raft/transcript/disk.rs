@@ -1,4 +1,4 @@
-//! What a replica's writes leave on a disk.
+//! A model of a replica's disk, built by applying its write operations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use wukong_raft::config::{Config, Replica};
 use wukong_raft::group::{Op, StoredState};
 use wukong_raft::message::{Body, Entry, Item, Snapshot};
 
-/// The durable state of one replica; also the mirror of its log in memory, when writes count before they are durable.
+/// The stored state of one replica. Each node has two: the durable state, and a copy that includes the writes in
+/// flight.
 #[derive(Clone, Debug)]
 pub struct Disk {
     pub epoch: Epoch,
@@ -19,7 +20,7 @@ pub struct Disk {
     pub configs: Vec<(u64, Arc<Config>)>,
     pub snapshot: Option<Arc<Snapshot>>,
     pub corrupt: bool,
-    /// What its state machine was restored to; what is before it is not in `entries`.
+    /// The index to which the state machine was restored from a snapshot. `entries` has no earlier entries.
     pub restored: u64,
 }
 
@@ -68,7 +69,7 @@ impl Disk {
             Item::EpochMarker { epoch, at } => self.log.append_marker(*epoch, *at),
             Item::Entry(e) => {
                 self.log.extend(e.epoch, 1);
-                assert_eq!(self.log.end().index, e.index, "entries follow each other on disk");
+                assert_eq!(self.log.end().index, e.index, "entry indexes on disk must be consecutive");
                 if let Body::Config(c) = &e.body {
                     self.configs.push((e.index, Arc::clone(c)));
                 }
@@ -110,7 +111,7 @@ impl Disk {
         }
     }
 
-    /// Entries of an answer to a read of the log; None where one is missing.
+    /// Reads the entries `from..=to`, up to `max_bytes` but at least one. Returns `None` if an entry is missing.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let mut bytes = 0;
         let mut entries = Vec::new();

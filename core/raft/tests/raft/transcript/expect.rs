@@ -1,4 +1,4 @@
-//! What a scenario must show, whatever else is printed.
+//! The `expect` command: assertions that must hold regardless of the recorded output.
 
 use super::command::Args;
 use super::names::{format_members, name, replica, replicas};
@@ -20,7 +20,7 @@ fn running_nodes(world: &World) -> impl Iterator<Item = (&Node, &RaftGroup)> {
     world.nodes.iter().filter_map(|n| n.group.as_ref().map(|c| (n, c)))
 }
 
-/// The replicas that the nth word names, or all that run.
+/// Returns the running replicas listed in argument `n`, or all running replicas if there is no such argument.
 fn named_nodes<'w>(world: &'w World, args: &Args, n: usize) -> Vec<(&'w Node, &'w RaftGroup)> {
     let list = args.get(n).map(replicas);
     running_nodes(world).filter(|(node, _)| list.as_ref().is_none_or(|l| l.contains(&node.me))).collect()
@@ -28,7 +28,7 @@ fn named_nodes<'w>(world: &'w World, args: &Args, n: usize) -> Vec<(&'w Node, &'
 
 fn check_all(nodes: Vec<(&Node, &RaftGroup)>, predicate: impl Fn(&RaftGroup) -> bool) -> Result<(), String> {
     let mismatches: String = nodes.iter().filter(|(_, c)| !predicate(c)).map(|(n, _)| name(n.me)).collect();
-    if mismatches.is_empty() { Ok(()) } else { Err(format!("not so on {mismatches}")) }
+    if mismatches.is_empty() { Ok(()) } else { Err(format!("does not hold on {mismatches}")) }
 }
 
 fn check(world: &World, args: &Args) -> Result<(), String> {
@@ -39,7 +39,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         "no-leader" if leaders.is_empty() => Ok(()),
         "leader" if leaders == args.at(2) => Ok(()),
         "one-leader" | "no-leader" | "leader" => Err(format!("leaders are {leaders}")),
-        // Logs, commit indexes and members, of all that run or those named.
+        // The replicas must have the same log and commit index.
         "equal" => {
             let nodes = named_nodes(world, args, 2);
             let Some((first, group)) = nodes.first().copied() else { return Err("no replica is running".to_owned()) };
@@ -105,7 +105,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
                 Err(mismatches.iter().map(|l| format!("{l} is {} ", kind(l))).collect())
             }
         }
-        // How often an entry is in the log of those that run.
+        // Each payload must appear exactly once in the log of every running replica.
         "once" => {
             let mismatches: Vec<String> = args
                 .starting_at(2)
@@ -119,8 +119,8 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         "alarm" if world.invariants.alarms.iter().any(|a| a == args.at(2)) => Ok(()),
         "alarm" => Err(format!("alarms: {:?}", world.invariants.alarms)),
         "no-messages" if world.net.is_empty() => Ok(()),
-        "no-messages" => Err(format!("{} messages are on the way", world.net.len())),
+        "no-messages" => Err(format!("{} messages are in flight", world.net.len())),
         "no-timers" => check_all(named_nodes(world, args, 2), |c| c.deadline() == wukong_base::time::Instant::NEVER),
-        other => panic!("cannot expect {other}"),
+        other => panic!("unknown expectation {other}"),
     }
 }

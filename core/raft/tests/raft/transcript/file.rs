@@ -1,26 +1,27 @@
-//! The text of a transcript: blocks of commands and what they print.
+//! Parses, runs and rewrites transcript files, which consist of blocks of commands and their expected output.
 
 use super::command;
 use super::world::World;
 
-/// One block: commands, and what they are expected to print.
+/// A list of commands and their expected output.
 #[derive(Debug)]
 struct Block {
-    /// Comments and empty lines before it.
+    /// The comments and empty lines before the block.
     leading_lines: Vec<String>,
+    /// Line number of the first command.
     line: usize,
     commands: Vec<String>,
     output: Vec<String>,
 }
 
-/// See the module.
+/// A parsed transcript file.
 #[derive(Debug)]
 pub struct Transcript {
     blocks: Vec<Block>,
     trailing_lines: Vec<String>,
 }
 
-/// Where a transcript and its run differ.
+/// A block whose output differs from the recorded one, or that violates an invariant.
 #[derive(Debug)]
 pub struct Mismatch {
     pub line: usize,
@@ -39,7 +40,7 @@ impl Transcript {
             }
             let mut commands = vec![line.to_owned()];
             let mut output = Vec::new();
-            // A last block without output is one that was just written.
+            // A newly written block may have no `----` line and no output yet.
             while let Some((line, _)) = lines.next_if(|(l, _)| *l != "----" && !l.is_empty()) {
                 commands.push(line.to_owned());
             }
@@ -53,7 +54,8 @@ impl Transcript {
         Self { blocks, trailing_lines: leading_lines }
     }
 
-    /// Runs all blocks. A violation ends the run; a difference does not.
+    /// Runs the blocks and returns the mismatches. Stops at the first violation, but continues after an output
+    /// difference. With `update`, replaces the recorded output instead of comparing it.
     pub fn run(&mut self, world: &mut World, update: bool) -> Vec<Mismatch> {
         let mut mismatches = Vec::new();
         for block in &mut self.blocks {
@@ -107,7 +109,7 @@ impl Transcript {
     }
 }
 
-/// Lines that left and lines that came, by the longest common subsequence.
+/// Returns a line diff based on the longest common subsequence.
 fn diff(expected: &[String], printed: &[String]) -> String {
     let (n, m) = (expected.len(), printed.len());
     let mut common = vec![vec![0_usize; m + 1]; n + 1];

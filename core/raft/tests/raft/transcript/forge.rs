@@ -1,4 +1,4 @@
-//! Messages that the script puts on the network itself.
+//! The `send` command, which injects forged messages into the network.
 
 use super::command::Args;
 use super::names::{parse_position, replica};
@@ -6,12 +6,12 @@ use super::world::World;
 use wukong_base::ids::{Epoch, Incarnation};
 use wukong_raft::message::{Envelope, Fetch, Message, TransferToken};
 
-/// `send B>A VoteReq e=3 pos=1.2`
+/// Queues the message that `args` describes, for example `send B>A VoteReq e=3 pos=1.2`.
 pub fn send(world: &mut World, args: &Args) {
-    let (from, to) = args.at(1).split_once('>').expect("from>to");
+    let (from, to) = args.at(1).split_once('>').expect("`send` requires a link such as A>B");
     let (from, to) = (replica(from), replica(to));
     let pos = args.key("pos").map(parse_position).unwrap_or_default();
-    let epoch = Epoch(args.number("e").expect("e"));
+    let epoch = Epoch(args.number("e").expect("`send` requires e=EPOCH"));
     let hw = args.number("hw").unwrap_or(0);
     let message = match args.at(2) {
         "VoteReq" => {

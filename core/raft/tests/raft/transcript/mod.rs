@@ -1,4 +1,4 @@
-//! What runs a transcript: its file, the world it drives, and what is checked after every step.
+//! The transcript interpreter: file format, commands, simulated cluster and invariant checks.
 
 pub mod chaos;
 pub mod check;

@@ -1,22 +1,26 @@
-//! Replicas are letters; a prime names another store of the same node, S is the slot leader.
+//! Parses and formats the values in transcripts.
+//!
+//! A replica is a capital letter. A prime (`B'`) denotes a different store on the same node, and `S` is the slot
+//! leader.
 
 use wukong_base::ids::{Epoch, NodeId, Position, StoreId};
 use wukong_raft::config::{Config, Replica};
 
 pub const SLOT_LEADER: Replica = Replica { node: NodeId(99), store: StoreId(99) };
 
-/// `A`, `B'`, `S`.
+/// Parses a replica name such as `A`, `B'` or `S`.
 pub fn replica(name: &str) -> Replica {
     if name == "S" {
         return SLOT_LEADER;
     }
-    let letter = name.bytes().next().filter(u8::is_ascii_uppercase).unwrap_or_else(|| panic!("no replica: {name}"));
+    let letter =
+        name.bytes().next().filter(u8::is_ascii_uppercase).unwrap_or_else(|| panic!("invalid replica name: {name}"));
     let node = u16::from(letter - b'A') + 1;
     let primes = name.bytes().filter(|b| *b == b'\'').count() as u128;
     Replica { node: NodeId(node), store: StoreId(u128::from(node) + 100 * primes) }
 }
 
-/// `A,B,C`; `-` for none.
+/// Parses a list such as `A,B,C`. `-` is the empty list.
 pub fn replicas(list: &str) -> Vec<Replica> {
     list.split(',').filter(|n| !n.is_empty() && *n != "-").map(replica).collect()
 }
@@ -25,8 +29,8 @@ pub fn name(r: Replica) -> String {
     if r == SLOT_LEADER {
         return "S".to_owned();
     }
-    let letter = char::from(b'A' + u8::try_from(r.node.0 - 1).expect("a letter"));
-    let primes = usize::try_from(r.store.0 / 100).expect("few stores");
+    let letter = char::from(b'A' + u8::try_from(r.node.0 - 1).expect("node ID fits a letter"));
+    let primes = usize::try_from(r.store.0 / 100).expect("store ID is small");
     format!("{letter}{}", "'".repeat(primes))
 }
 
@@ -34,9 +38,9 @@ pub fn names(list: &[Replica]) -> String {
     list.iter().map(|r| name(*r)).collect()
 }
 
-/// `2.7`: epoch 2, index 7.
+/// Parses a position such as `2.7` (epoch 2, index 7).
 pub fn parse_position(text: &str) -> Position {
-    let (epoch, index) = text.split_once('.').unwrap_or_else(|| panic!("no position: {text}"));
+    let (epoch, index) = text.split_once('.').unwrap_or_else(|| panic!("invalid position: {text}"));
     Position { epoch: Epoch(epoch.parse().unwrap()), index: index.parse().unwrap() }
 }
 
@@ -44,7 +48,7 @@ pub fn format_position(p: Position) -> String {
     format!("{}.{}", p.epoch.0, p.index)
 }
 
-/// `ABC`, joint `BCD/ABC`, with learners `ABC+D`.
+/// Formats a membership as `ABC` (voters), `BCD/ABC` (joint: new/old voters) or `ABC+D` (with learners).
 pub fn format_members(c: &Config) -> String {
     let mut text = names(&c.voters);
     if c.is_joint() {
@@ -56,13 +60,13 @@ pub fn format_members(c: &Config) -> String {
     text
 }
 
-/// `250ms`, `3s`.
+/// Parses a duration such as `250ms` or `3s`.
 pub fn parse_duration(text: &str) -> core::time::Duration {
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
-    let number: u64 = number.parse().unwrap_or_else(|_| panic!("no duration: {text}"));
+    let number: u64 = number.parse().unwrap_or_else(|_| panic!("invalid duration: {text}"));
     match unit {
         "ms" => core::time::Duration::from_millis(number),
         "s" => core::time::Duration::from_secs(number),
-        _ => panic!("no duration: {text}"),
+        _ => panic!("invalid duration: {text}"),
     }
 }

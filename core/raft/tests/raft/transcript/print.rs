@@ -1,4 +1,4 @@
-//! One line for each thing that is printed.
+//! Formats messages, outcomes and replica state as transcript output, one line each.
 
 use super::names::{format_members, format_position, name, names};
 use super::world::Node;
@@ -69,7 +69,7 @@ const fn yes_no(granted: bool) -> &'static str {
     if granted { "yes" } else { "no" }
 }
 
-/// `marker2@3 2.4=x 2.5=y`; long runs are cut short.
+/// Formats log items as `marker2@3 2.4=x 2.5=y`. The middle of a long list is omitted.
 pub fn items(list: &[Item]) -> String {
     let mut words: Vec<String> = list.iter().map(item).collect();
     if words.len() > 6 {
@@ -120,7 +120,7 @@ pub fn report(r: &Report) -> String {
     }
 }
 
-/// Writes that change what was written before.
+/// Describes a write that removes or replaces log contents. Returns `None` for other writes, which are not printed.
 pub fn op(op: &Op) -> Option<String> {
     match op {
         Op::HardState { .. } | Op::Append(_) | Op::CommitHint { .. } => None,
@@ -134,7 +134,7 @@ pub fn op(op: &Op) -> Option<String> {
     }
 }
 
-/// `(1.3) 1x2 2x0 5x4`: base, and how many entries each epoch has.
+/// Formats a log as `(1.3) 1x2 2x0 5x4`: the base position if the log is compacted, then `EPOCHxCOUNT` for each epoch.
 pub fn log_summary(log: &Log) -> String {
     let mut words = Vec::new();
     if log.base.index > 0 {

@@ -1,4 +1,5 @@
-//! A slot leader as assigned groups see it: epochs, fences, leaders, members; its commands may be lost, late, and repeated.
+//! Chaos test for assigned groups. A model of the slot leader starts epochs, sends fences and chooses leaders and
+//! members. Its commands may be lost, delayed or duplicated.
 
 use super::chaos::{self, Rng, apply_fault, failure_report, is_down_or_failed, random_fault};
 use super::command;
@@ -10,15 +11,16 @@ use wukong_raft::config::{Config, Replica};
 use wukong_raft::group::{Report, Role};
 use wukong_raft::message::Message;
 
-/// What the slot has committed of the group.
+/// The group's assignment, as committed in the slot.
 #[derive(Debug)]
 struct Slot {
     epoch: u64,
+    /// The leader and its incarnation, or `None` during an election.
     leader: Option<(Replica, u64)>,
     config: Config,
 }
 
-/// One run in assigned mode; what it did and which invariant it broke, if it did.
+/// Runs one random script on an assigned group. On a violation, returns a report with the script.
 pub fn run_assigned(seed: u64, mutant: Option<RaftMutant>) -> Result<(), String> {
     let mut rng = Rng(seed);
     let mut run = Run { world: World::with_mutant(mutant), script: Vec::new(), slot: Slot::new() };
@@ -29,7 +31,8 @@ pub fn run_assigned(seed: u64, mutant: Option<RaftMutant>) -> Result<(), String>
     run.run_random_steps(&mut rng, 100)
 }
 
-/// The same from a state in which a transcript ended, on which the slot leader goes on from what the newest replica was told.
+/// Like [`run_assigned`], but starts from the final state of a transcript. The slot leader continues from the newest
+/// epoch and membership that any replica knows.
 pub fn continue_assigned(seed: u64, rng: &mut Rng, (world, script): chaos::Run, steps: usize) -> Result<(), String> {
     let mut slot = Slot::new();
     for group in world.nodes.iter().filter_map(|n| n.group.as_ref()) {
@@ -70,7 +73,7 @@ fn format_replicas(replicas: &[Replica]) -> String {
 }
 
 impl Run {
-    /// Random faults and decisions, then peace.
+    /// Runs `steps` random faults and slot leader actions, then checks that the group recovers.
     fn run_random_steps(mut self, rng: &mut Rng, steps: usize) -> Result<(), String> {
         for step in 0..steps {
             if rng.below(10) < 3 {
@@ -78,7 +81,7 @@ impl Run {
                 continue;
             }
             let line = random_fault(rng, &self.world, step);
-            // Assigned groups have other ways for these.
+            // Assigned groups do not use these commands.
             if ["config", "transfer", "lease-read", "snapshot"].iter().any(|verb| line.starts_with(verb)) {
                 continue;
             }
@@ -124,7 +127,7 @@ impl Run {
         self.world.slot_messages.clear();
     }
 
-    /// The best of a quorum of answers leads.
+    /// Once a quorum has responded to the fence, picks the voter with the highest durable position as the leader.
     fn pick_leader(&mut self) {
         let mut responses: Vec<(Replica, Position, u64)> = Vec::new();
         for m in self.world.slot_messages.iter().filter(|m| m.epoch.0 == self.slot.epoch) {
@@ -139,10 +142,10 @@ impl Run {
         }
     }
 
-    /// One thing that the slot leader does.
+    /// Performs one random action of the slot leader.
     fn random_action(&mut self, rng: &mut Rng) -> Result<(), String> {
         let names = ["A", "B", "C", "D"];
-        let node = *names.get(rng.below(4)).expect("four");
+        let node = *names.get(rng.below(4)).expect("index is below 4");
         self.handle_reports();
         match rng.below(12) {
             0 if self.slot.leader.is_some() => self.elect(),
@@ -158,9 +161,12 @@ impl Run {
                 }
             }
             8 if self.slot.leader.is_some() && !self.slot.config.is_joint() && self.slot.config.voters.len() == 3 => {
-                // Replaces one voter by who is none.
-                let spare =
-                    names.iter().map(|n| replica(n)).find(|r| !self.slot.config.is_voter(*r)).expect("one of four");
+                // Replace one voter with the node that is not a voter.
+                let spare = names
+                    .iter()
+                    .map(|n| replica(n))
+                    .find(|r| !self.slot.config.is_voter(*r))
+                    .expect("one of the four nodes is not a voter");
                 let old = self.slot.config.voters.clone();
                 self.slot.config.voters[rng.below(3)] = spare;
                 self.slot.config.voters_out = old;
@@ -176,7 +182,7 @@ impl Run {
         Ok(())
     }
 
-    /// What leaders reported of the epoch in force.
+    /// Handles the replicas' reports for the current epoch, and discards the others.
     fn handle_reports(&mut self) {
         for (r, leader_report) in std::mem::take(&mut self.world.reports) {
             let from_leader = self.slot.leader.is_some_and(|(l, _)| l == r);
@@ -197,7 +203,7 @@ impl Run {
         }
     }
 
-    /// Everything heals: the group must become writable, and all members equal.
+    /// Heals all faults. The group must then accept a write, converge and quiesce.
     fn finish(mut self) -> Result<(), String> {
         let all = ["A", "B", "C", "D"];
         for line in ["heal", "resume A,B,C,D", "disk A,B,C,D ok"] {

@@ -1,4 +1,4 @@
-//! Replicas, the network between them, and their disks, all under the script's control.
+//! The simulated cluster that a transcript controls: replicas, their disks and the network between them.
 
 use super::check::Invariants;
 use super::disk::Disk;
@@ -14,61 +14,68 @@ use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Ops, Output, RaftGrou
 use wukong_raft::journal::WriteToken;
 use wukong_raft::message::{Envelope, Snapshot};
 
-/// One replica's process and its disk.
+/// The process and the disk of one replica.
 #[derive(Debug)]
 pub struct Node {
     pub me: Replica,
-    /// None while it is down.
+    /// The running Raft group, or `None` while the replica is down.
     pub group: Option<RaftGroup>,
     pub incarnation: u64,
     pub paused: bool,
-    /// Writes wait for `disk .. complete`.
+    /// If `true`, writes stay in flight until a `disk A complete` or `disk A ok` command.
     pub hold_writes: bool,
+    /// Writes in flight, oldest first.
     pub writes: VecDeque<(WriteToken, Ops)>,
+    /// The durable state.
     pub disk: Disk,
-    /// Its log in memory.
+    /// The durable state with the writes in flight applied.
     pub memory: Disk,
-    /// Snapshots that it has whole.
+    /// The complete snapshots that this replica can send.
     pub snapshots: Vec<Arc<Snapshot>>,
-    /// How many reads of its log fail from now on.
+    /// Number of upcoming log reads that will fail.
     pub failing_reads: u64,
-    /// How many snapshots arrive damaged from now on.
+    /// Number of upcoming snapshots that will arrive corrupt.
     pub corrupt_snapshots: u64,
+    /// The epoch, role and leader that were last printed.
     role: Option<(u64, Role, Option<Replica>)>,
 }
 
-/// What becomes of the messages that match.
+/// Drops or delays the messages on one link, optionally only those of one kind.
 #[derive(Debug)]
 pub struct LinkRule {
     pub from: Replica,
     pub to: Replica,
     pub kind: Option<String>,
-    /// Lost; else kept until the rule is gone.
+    /// `true` to drop the messages, `false` to hold them until the rule is removed.
     pub lost: bool,
 }
 
-/// See the module.
+/// A simulated Raft group with its network, clock and invariant checks.
 #[derive(Debug, Default)]
 pub struct World {
     pub now: Instant,
     pub nodes: Vec<Node>,
+    /// Messages in flight, oldest first.
     pub net: VecDeque<Envelope>,
     pub rules: Vec<LinkRule>,
     pub invariants: Invariants,
+    /// Output lines that the caller has not collected yet.
     pub out: Vec<String>,
     pub show_messages: bool,
     pub show_timestamps: bool,
     pub settings: Settings,
-    /// A planted bug, in every cluster of the script.
+    /// The mutant to enable. It stays enabled across `cluster` commands.
     pub mutant: Option<RaftMutant>,
-    /// What the slot leader was told.
+    /// Messages that replicas sent to the slot leader.
     pub slot_messages: Vec<Envelope>,
     pub reports: Vec<(Replica, Report)>,
+    /// Results of log reads and snapshot operations that have not been passed to their replica yet.
     pending: VecDeque<(Replica, Input)>,
+    /// The label of each request, by request context.
     labels: BTreeMap<u64, String>,
 }
 
-/// What `cluster` said.
+/// The settings from the `cluster` command.
 #[derive(Debug, Default)]
 pub struct Settings {
     pub config: Arc<Config>,
@@ -104,7 +111,7 @@ impl World {
         self.start(me);
     }
 
-    /// A new process on what the disk holds.
+    /// Starts a new process for `me` from the state on its disk.
     pub fn start(&mut self, me: Replica) {
         let s = &self.settings;
         let mut config = GroupConfig {
@@ -131,6 +138,7 @@ impl World {
         self.invariants.on_start(me);
     }
 
+    /// Stops the process of `me`. Only the first `keep` writes in flight reach the disk.
     pub fn crash(&mut self, me: Replica, keep: usize) {
         let node = self.node_mut(me);
         for (_, ops) in node.writes.drain(..).take(keep).collect::<Vec<_>>() {
@@ -140,11 +148,11 @@ impl World {
     }
 
     pub fn node(&self, r: Replica) -> &Node {
-        self.nodes.iter().find(|n| n.me == r).unwrap_or_else(|| panic!("no replica {}", name(r)))
+        self.nodes.iter().find(|n| n.me == r).unwrap_or_else(|| panic!("unknown replica {}", name(r)))
     }
 
     pub fn node_mut(&mut self, r: Replica) -> &mut Node {
-        self.nodes.iter_mut().find(|n| n.me == r).unwrap_or_else(|| panic!("no replica {}", name(r)))
+        self.nodes.iter_mut().find(|n| n.me == r).unwrap_or_else(|| panic!("unknown replica {}", name(r)))
     }
 
     pub fn print_line(&mut self, line: impl AsRef<str>) {
@@ -152,7 +160,7 @@ impl World {
         self.out.push(format!("{timestamp}{}", line.as_ref()));
     }
 
-    /// Numbers a request by its name; a second one of the same name gets a prime.
+    /// Assigns a request context to the label `text`. A duplicate label gets a prime (`'`) appended.
     pub fn register_label(&mut self, text: &str) -> u64 {
         let mut text = text.to_owned();
         while self.labels.values().any(|l| *l == text) {
@@ -182,15 +190,15 @@ impl World {
         while let Some(output) = self.node_mut(r).group.as_mut().and_then(RaftGroup::poll_output) {
             self.on_output(r, output);
         }
-        let node = self.nodes.iter().find(|n| n.me == r).expect("just stepped");
+        let node = self.nodes.iter().find(|n| n.me == r).expect("the replica exists");
         self.invariants.on_step(node, now, is_tick);
     }
 
-    fn on_output(&mut self, r: Replica, on_output: Output) {
+    fn on_output(&mut self, r: Replica, output: Output) {
         let node_name = name(r);
-        match on_output {
+        match output {
             Output::Send(m) => {
-                let node = self.nodes.iter().find(|n| n.me == r).expect("it sends");
+                let node = self.nodes.iter().find(|n| n.me == r).expect("the sender exists");
                 self.invariants.on_send(node, &m);
                 if self.nodes.iter().any(|n| n.me == m.to) {
                     self.net.push_back(m);
@@ -286,26 +294,26 @@ impl World {
                 self.node_mut(r).memory.restored = snapshot.base.index;
                 self.pending.push_back((r, Input::Restored));
             }
-            _ => unreachable!("not of a snapshot"),
+            _ => unreachable!("not a snapshot output"),
         }
     }
 
-    fn on_role(&mut self, r: Replica, epoch: u64, on_role: Role, leader: Option<Replica>) {
-        if on_role == Role::Leader {
+    fn on_role(&mut self, r: Replica, epoch: u64, role: Role, leader: Option<Replica>) {
+        if role == Role::Leader {
             self.invariants.on_leader(r, self.node(r).incarnation, epoch);
         }
-        let state = Some((epoch, on_role, leader));
+        let state = Some((epoch, role, leader));
         if std::mem::replace(&mut self.node_mut(r).role, state) == state {
             return;
         }
-        // Whole again, and it stays so.
-        self.node_mut(r).disk.corrupt &= on_role == Role::Corrupt;
+        // Once the replica leaves the `Corrupt` role, it is repaired, so clear the flag on disk too.
+        self.node_mut(r).disk.corrupt &= role == Role::Corrupt;
         let leader_suffix =
-            leader.filter(|_| on_role != Role::Leader).map_or(String::new(), |l| format!(" of {}", name(l)));
-        self.print_line(format!("{} {} e{epoch}{leader_suffix}", name(r), print::role(on_role)));
+            leader.filter(|_| role != Role::Leader).map_or(String::new(), |l| format!(" of {}", name(l)));
+        self.print_line(format!("{} {} e{epoch}{leader_suffix}", name(r), print::role(role)));
     }
 
-    /// Completes what the disks of those that do not hold have to do, and answers what was asked of owners.
+    /// Completes all pending I/O, except the writes of replicas that are paused or hold their writes.
     pub fn drain_io(&mut self) {
         for _ in 0..10_000 {
             if let Some((r, input)) = self.pending.pop_front() {
@@ -316,10 +324,10 @@ impl World {
             let Some(r) = self.nodes.iter().find(ready).map(|n| n.me) else { return };
             self.complete_write(r);
         }
-        self.invariants.violations.push("disks never come to rest".to_owned());
+        self.invariants.violations.push("disk I/O never becomes idle".to_owned());
     }
 
-    /// The oldest write of `r` becomes durable.
+    /// Makes the oldest write in flight of `r` durable.
     pub fn complete_write(&mut self, r: Replica) {
         let node = self.node_mut(r);
         let Some((token, ops)) = node.writes.pop_front() else { return };
@@ -337,7 +345,8 @@ impl World {
         self.matching_rule(m).is_some_and(|r| r.lost)
     }
 
-    /// Delivers everything, also what that brings about, until nothing is on the way that may arrive.
+    /// Delivers messages, including the ones they trigger, until only held messages and messages to paused replicas
+    /// remain.
     pub fn run_until_idle(&mut self) {
         for _ in 0..50_000 {
             self.drain_io();
@@ -349,7 +358,7 @@ impl World {
             let Some(m) = next.and_then(|i| self.net.remove(i)) else { return };
             self.deliver(m);
         }
-        self.invariants.violations.push("messages never come to rest".to_owned());
+        self.invariants.violations.push("the network never becomes idle".to_owned());
     }
 
     pub fn deliver(&mut self, m: Envelope) {
@@ -360,16 +369,16 @@ impl World {
         self.drain_io();
     }
 
-    /// Goes to the deadline of `r` and fires it; other deadlines on the way are left for later.
+    /// Advances the time to the deadline of `r` and fires it. Earlier deadlines of other replicas do not fire yet.
     pub fn fire_timer(&mut self, r: Replica) {
         let due = self.node(r).group.as_ref().map_or(Instant::NEVER, RaftGroup::deadline);
-        assert!(due < Instant::NEVER, "{} waits for nothing", name(r));
+        assert!(due < Instant::NEVER, "{} has no deadline", name(r));
         self.now = self.now.max(due);
         self.step(r, Input::Tick);
         self.drain_io();
     }
 
-    /// Lets time pass; deadlines fire in order.
+    /// Advances the time by `duration`, firing deadlines in order and delivering all messages.
     pub fn advance_time(&mut self, duration: core::time::Duration) {
         let end = self.now + duration;
         self.run_until_idle();

@@ -40,8 +40,7 @@ fn authorize<'a>(api: &'a Api, request: &Parts) -> Result<&'a BackupSnapshots, H
 }
 
 fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, HttpError> {
-    serde_json::from_slice(body)
-        .map_err(|e| HttpError::new(format!("invalid request body: {:.200}", e.to_string())))
+    serde_json::from_slice(body).map_err(|e| HttpError::new(format!("invalid request body: {:.200}", e.to_string())))
 }
 
 /// Returns a 503 error, which makes `wukongim backup` retry the request.

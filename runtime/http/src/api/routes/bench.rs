@@ -174,7 +174,9 @@ async fn change_members(
     for item in &batch.items {
         let fields = item.fields()?;
         if fields.boolean("reset")? {
-            return Err(HttpError::new("reset is not supported on this route; add the subscribers to a new channel instead"));
+            return Err(HttpError::new(
+                "reset is not supported on this route; add the subscribers to a new channel instead",
+            ));
         }
         let channel = ChannelParam::from_fields(&fields)?
             .require_type()?

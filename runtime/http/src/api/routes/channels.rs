@@ -258,7 +258,9 @@ pub async fn whitelist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
             reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
         }
         if all_entries.len() >= FULL_LIST_ENTRIES_MAX {
-            return Err(HttpError::new(format!("the list has more than {FULL_LIST_ENTRIES_MAX} entries; use limit and after to read it in pages")));
+            return Err(HttpError::new(format!(
+                "the list has more than {FULL_LIST_ENTRIES_MAX} entries; use limit and after to read it in pages"
+            )));
         }
     }
 }

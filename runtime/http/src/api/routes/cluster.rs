@@ -74,7 +74,9 @@ async fn group_uids_by_node<'a>(
     };
     if let Some(node_id_param) = ["node_id", "nodeId", "nodeID"].iter().find_map(|name| params.get(name)) {
         let id = node_id_param.parse().ok().filter(|id| *id != 0);
-        let id = id.ok_or_else(|| HttpError::new(format!("node_id must be a positive integer; this is node {}", api.node_id)))?;
+        let id = id.ok_or_else(|| {
+            HttpError::new(format!("node_id must be a positive integer; this is node {}", api.node_id))
+        })?;
         return Ok(vec![(select_addresses(node_addresses(api, id).await?), uids)]);
     }
     if uids.is_empty() || api.cluster.is_none() {
@@ -128,8 +130,7 @@ pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, Stri
         _ => return Err("no slot has a leader".to_owned()),
     };
     let unlinked = cluster.unlinked_nodes();
-    let links_warning =
-        (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
+    let links_warning = (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
     Ok(links_warning.into_iter().chain(slots_warning).collect())
 }
 
@@ -219,7 +220,9 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
             tasks.spawn(async move {
                 let info = match peer.up {
                     Some(_) => cluster.call(peer.node, &ClusterRpc::ProcessInfo).await.map_err(|error| error.msg),
-                    None => Err(peer.last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned())),
+                    None => {
+                        Err(peer.last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned()))
+                    }
                 };
                 node_json(peer.node.0.into(), &peer.addr, info)
             });

@@ -121,7 +121,9 @@ impl ReceiverStates {
         }
         for (node, node_roles) in roles {
             let missing_role_warning = |role| {
-                format!("node {node} does not {role}, unlike other nodes; use the same webhooks and plugins on all nodes")
+                format!(
+                    "node {node} does not {role}, unlike other nodes; use the same webhooks and plugins on all nodes"
+                )
             };
             warnings.extend((&sum.roles() - &node_roles).into_iter().map(missing_role_warning));
         }
@@ -167,7 +169,7 @@ pub async fn run_receiver_comparison(api: Arc<Api>) {
             warnings
                 .iter()
                 .filter(|warning| !logged.contains(*warning))
-                    .for_each(|warning| tracing::warn!(%warning, "hook receivers may differ between nodes"));
+                .for_each(|warning| tracing::warn!(%warning, "hook receivers may differ between nodes"));
             logged = warnings;
         }
     }
@@ -241,18 +243,23 @@ pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
     let gauge = |name: &str, help| Metric::gauge(format!("wukongim_{name}"), help);
     vec![
         per_feed(gauge("feed_waiting", "Items pending delivery to the receiver (a lower bound)."), |f| f.pending),
-        per_feed(gauge("feed_failing", "1 if the last call to the receiver failed, otherwise 0."), |f| u64::from(!f.error.is_empty())),
+        per_feed(gauge("feed_failing", "1 if the last call to the receiver failed, otherwise 0."), |f| {
+            u64::from(!f.error.is_empty())
+        }),
         per_feed(counter("feed_calls", "Calls made to the receiver."), |f| f.counts.calls),
         per_feed(counter("feed_failed_calls", "Failed calls to the receiver."), |f| f.counts.failed_calls),
         per_feed(counter("feed_accepted", "Items that the receiver accepted."), |f| f.counts.accepted),
         per_feed(counter("feed_dead_lettered", "Items that became dead letters."), |f| f.counts.dead_lettered),
         per_feed(counter("feed_lost", "Items dropped without becoming dead letters."), |f| f.counts.lost),
-        per_interceptor(gauge("interceptor_breaker_open", "1 if the interceptor's circuit breaker is open, otherwise 0."), |state| {
-            state.breaker_open.into()
-        }),
+        per_interceptor(
+            gauge("interceptor_breaker_open", "1 if the interceptor's circuit breaker is open, otherwise 0."),
+            |state| state.breaker_open.into(),
+        ),
         per_interceptor(counter("interceptor_allowed", "Checks that the interceptor allowed."), |state| state.allowed),
         per_interceptor(counter("interceptor_denied", "Checks that the interceptor denied."), |state| state.denied),
-        per_interceptor(counter("interceptor_unanswered", "Checks whose call failed or was skipped."), |state| state.unanswered),
+        per_interceptor(counter("interceptor_unanswered", "Checks whose call failed or was skipped."), |state| {
+            state.unanswered
+        }),
     ]
 }
 

@@ -135,7 +135,8 @@ pub async fn user_channels(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResu
         "" => None,
         after => {
             let parts = after.split_once(CURSOR_SEPARATOR).and_then(|(kind, id)| Some((kind.parse().ok()?, id)));
-            let (kind, id) = parts.ok_or_else(|| HttpError::new("after must be the `next` value of the previous page"))?;
+            let (kind, id) =
+                parts.ok_or_else(|| HttpError::new("after must be the `next` value of the previous page"))?;
             Some(ChannelKey { id: Text::from(id), kind })
         }
     };

@@ -214,7 +214,11 @@ fn without_blanks(list: Vec<Text>) -> Vec<Text> {
 /// Returns the non-blank uids in the array field `name`. Fails if there are none.
 fn required_uids(fields: &Fields, name: &str) -> Result<Vec<Text>, HttpError> {
     let uids = without_blanks(fields.texts(name, limits::LIST_CHANGE_MAX)?);
-    if uids.is_empty() { Err(HttpError::new(format!("{name} must contain at least one non-empty uid"))) } else { Ok(uids) }
+    if uids.is_empty() {
+        Err(HttpError::new(format!("{name} must contain at least one non-empty uid")))
+    } else {
+        Ok(uids)
+    }
 }
 
 fn ok_response(_: ()) -> Response {

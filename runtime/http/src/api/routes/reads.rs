@@ -95,9 +95,7 @@ pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
     let count = seqs.len() + ids.len() + client_msg_nos.len();
     if count > limits::FIND_MESSAGES_MAX {
         let limit = limits::FIND_MESSAGES_MAX;
-        return Err(HttpError::new(format!(
-            "the request specifies {count} messages, but at most {limit} are allowed"
-        )));
+        return Err(HttpError::new(format!("the request specifies {count} messages, but at most {limit} are allowed")));
     }
     let (page, reservation) =
         fetch_page_with_reservation(&api, ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos }).await?;
@@ -178,7 +176,9 @@ pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> Han
     for item in fields.objects("items", BATCH_CHANNELS_MAX)? {
         let item = item.fields()?;
         let page = match parse_message_sync(&item, login_uid.clone()) {
-            Ok(_) if bytes > BATCH_BYTES_MAX => Err(HttpError::new("the response size limit was reached; request this channel again")),
+            Ok(_) if bytes > BATCH_BYTES_MAX => {
+                Err(HttpError::new("the response size limit was reached; request this channel again"))
+            }
             Ok(sync) => match call_shard(&api, ApiRequest::MessageSync(sync)).await {
                 Ok(ApiResponse::Messages(page)) => Ok(page),
                 Ok(_) => Err(unexpected_response()),

@@ -170,7 +170,9 @@ async fn erase_channel(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResul
     let fields = parse_strict(&body, &[CHANNEL_FIELDS, &["dry_run"]])?;
     let (key, dry_run, retention) = (parse_channel(&fields)?, fields.boolean("dry_run")?, api.retention.clone());
     if key != channel::base_key(&key) {
-        return Err(HttpError::new("a command channel is erased with its base channel; use /message/delete to delete only commands"));
+        return Err(HttpError::new(
+            "a command channel is erased with its base channel; use /message/delete to delete only commands",
+        ));
     }
     let work = async move { erase_and_verify(dry_run, |dry_run| retention.erase_channel(&key, dry_run)).await };
     Ok(response::raw(&api.retention.run_to_completion(work).await?))

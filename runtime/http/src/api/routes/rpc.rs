@@ -148,7 +148,8 @@ mod tests {
 
     /// Returns the variant names of `R`, extracted from serde's error message for an unknown variant.
     fn method_names<R: DeserializeOwned>() -> Vec<String> {
-        let error = serde_json::from_str::<R>(r#""?""#).err().expect("an unknown variant should be rejected").to_string();
+        let error =
+            serde_json::from_str::<R>(r#""?""#).err().expect("an unknown variant should be rejected").to_string();
         error.split('`').skip(3).step_by(2).map(str::to_owned).collect()
     }
 

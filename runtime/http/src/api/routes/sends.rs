@@ -154,7 +154,9 @@ impl<'a> From<&'a SendResult> for SendResponse<'a> {
 pub async fn send_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let fields = Fields::parse(&body)?;
     if fields.boolean("check")? {
-        return Err(HttpError::new("check is not supported for batches; call /message/send with check for each recipient"));
+        return Err(HttpError::new(
+            "check is not supported for batches; call /message/send with check for each recipient",
+        ));
     }
     let request = ApiRequest::SendBatch {
         from_uid: Text::from(fields.text("from_uid")?),

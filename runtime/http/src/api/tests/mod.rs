@@ -123,7 +123,10 @@ impl TestServer {
             let (parts, body) = response.into_parts();
             let body = to_bytes(body, usize::MAX).await.unwrap();
             for name in ["origin", "credentials", "headers", "methods"] {
-                assert!(parts.headers.contains_key(format!("access-control-allow-{name}")), "every response should have CORS headers");
+                assert!(
+                    parts.headers.contains_key(format!("access-control-allow-{name}")),
+                    "every response should have CORS headers"
+                );
             }
             TestResponse { code: parts.status, headers: parts.headers, body: String::from_utf8(body.to_vec()).unwrap() }
         })
@@ -327,7 +330,8 @@ fn token_is_required_except_for_preflight_and_probes() {
         }
         let response = server.send(request.body(Body::empty()).unwrap());
         assert_eq!(response.code, StatusCode::UNAUTHORIZED);
-        let expected = if token.is_some() { "the `token` header is incorrect" } else { "the `token` header is missing" };
+        let expected =
+            if token.is_some() { "the `token` header is incorrect" } else { "the `token` header is missing" };
         assert!(response.body.contains(expected) && response.body.contains("WK_MANAGERTOKEN"), "{}", response.body);
     }
     let response = server.send(Request::get("/metrics").header("Token", "secret").body(Body::empty()).unwrap());

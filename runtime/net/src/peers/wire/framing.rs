@@ -1,11 +1,12 @@
-//! Messages in a stream of bytes, as gRPC frames them: a zero (not compressed), the length (u32, big-endian), the bytes.
+//! The gRPC message framing: a zero byte (not compressed), the length as a big-endian `u32`, and the message bytes.
 
 use crate::peers::{FRAME_MAX, HANDSHAKE_MAX};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const HEADER_BYTES: usize = 5;
 
-/// Bytes of a stream that are no whole message yet. They take the room of what has arrived, not of what was announced.
+/// Splits a byte stream into messages. The buffer grows with the bytes received, not with the length that a header
+/// announces.
 #[derive(Debug)]
 pub(in crate::peers) struct MessageDecoder {
     buffer: BytesMut,
@@ -13,12 +14,12 @@ pub(in crate::peers) struct MessageDecoder {
 }
 
 impl MessageDecoder {
-    /// For a stream whose other side has proved nothing yet: its messages are those of the handshake.
+    /// Creates a decoder for an unauthenticated stream, which accepts messages of at most [`HANDSHAKE_MAX`] bytes.
     pub fn new() -> Self {
         Self { buffer: BytesMut::new(), message_bytes_max: HANDSHAKE_MAX }
     }
 
-    /// From now on messages of all sizes are taken.
+    /// Raises the message size limit to [`FRAME_MAX`].
     pub fn mark_authenticated(&mut self) {
         self.message_bytes_max = FRAME_MAX;
     }
@@ -27,18 +28,18 @@ impl MessageDecoder {
         self.buffer.extend_from_slice(data);
     }
 
-    /// The next whole message.
+    /// Returns the next complete message, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// It cannot be one; says why.
+    /// Fails if the message is compressed or exceeds the size limit.
     pub fn next_message(&mut self) -> Result<Option<Bytes>, String> {
         let Some([compressed, length @ ..]) = self.buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         if *compressed != 0 {
-            return Err("a compressed message".to_owned());
+            return Err("compressed messages are not supported".to_owned());
         }
         let length = u32::from_be_bytes(*length) as usize;
         if length > self.message_bytes_max {
-            return Err(format!("a message of {length} bytes, and {} are the most", self.message_bytes_max));
+            return Err(format!("a message of {length} bytes exceeds the limit of {} bytes", self.message_bytes_max));
         }
         if self.buffer.len() < HEADER_BYTES + length {
             return Ok(None);
@@ -48,11 +49,11 @@ impl MessageDecoder {
     }
 }
 
-/// Adds a message to what leaves.
+/// Appends `message` and its header to `out`.
 pub(super) fn encode_message(out: &mut BytesMut, message: &[u8]) {
     out.reserve(HEADER_BYTES + message.len());
     out.put_u8(0);
-    // The queues take no message that is longer than the other side takes.
+    // The cast does not truncate: senders keep messages within the receiver's limit, `FRAME_MAX`.
     out.put_u32(message.len() as u32);
     out.put_slice(message);
 }
@@ -93,7 +94,7 @@ mod tests {
         let mut authenticated = with_length_header(FRAME_MAX);
         authenticated.mark_authenticated();
         assert_eq!(authenticated.next_message(), Ok(None));
-        assert!(authenticated.buffer.capacity() < 1024, "room for what was only announced");
+        assert!(authenticated.buffer.capacity() < 1024, "allocated memory for bytes that were only announced");
         let mut authenticated = with_length_header(FRAME_MAX + 1);
         authenticated.mark_authenticated();
         assert!(authenticated.next_message().is_err());

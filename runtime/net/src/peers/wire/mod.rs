@@ -1,7 +1,7 @@
-//! Streams of messages between two nodes: one gRPC method in production, framed TCP under the simulator.
+//! The transport for message streams between two nodes: one gRPC method in production, and framed TCP in the simulator.
 //!
-//! The simulator's stand-in for the RPC library hands over objects, not bytes. So under `cfg(madsim)` messages travel with
-//! their length in front over the simulated TCP, and everything above this module is the same source.
+//! The simulator's replacement for tonic passes objects instead of bytes. Under `cfg(madsim)`, messages are therefore
+//! sent with a length prefix over simulated TCP. All code above this module is the same in both builds.
 
 mod framing;
 #[cfg(madsim)]
@@ -22,31 +22,32 @@ use bytes::Bytes;
 use std::future::poll_fn;
 use std::sync::Arc;
 
-/// The listening socket of the peers, for [`serve`].
+/// The listening socket of the peer port.
 #[cfg(not(madsim))]
 pub type Listener = std::net::TcpListener;
+/// The simulated listening socket of the peer port.
 #[cfg(madsim)]
 pub type Listener = ::tokio::net::TcpListener;
 
-/// Takes each stream that was opened to this node, with the connection that it came on.
+/// A callback that receives each inbound stream and the connection that carries it.
 pub(super) type StreamHandler = Arc<dyn Fn(PeerStream, Arc<InboundConn>) + Send + Sync>;
 
-/// One stream, both ways.
+/// Both directions of a stream between two nodes.
 pub(super) struct PeerStream {
     pub out: Arc<SendQueue>,
     pub incoming: Incoming,
 }
 
 impl Incoming {
-    /// The other side has proved that it knows the secret: its messages may have every size.
+    /// Raises the message size limit after the peer has authenticated.
     pub fn mark_authenticated(&mut self) {
         self.decoder.mark_authenticated();
     }
 
-    /// The next message. None: the stream ended.
+    /// Receives the next message. Returns `None` at the end of the stream.
     ///
     /// # Errors
-    /// The stream broke; says how.
+    /// Returns a description of the failure if the connection fails or the framing is invalid.
     pub async fn next(&mut self) -> Result<Option<Bytes>, String> {
         poll_fn(|cx| self.poll_next(cx)).await.transpose()
     }

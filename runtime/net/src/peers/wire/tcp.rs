@@ -1,4 +1,4 @@
-//! Messages over the simulated TCP. One connection for each stream.
+//! The simulator's transport: length-prefixed messages over simulated TCP, with one connection per stream.
 
 use super::framing::{MessageDecoder, encode_message};
 use super::{Listener, PeerStream, StreamHandler};
@@ -24,7 +24,7 @@ const READ_BUFFER_BYTES: usize = 16 * 1024;
 pub(in crate::peers) struct Incoming {
     stream: ReadHalf<TcpStream>,
     pub(super) decoder: MessageDecoder,
-    /// Of a connection that was accepted.
+    /// The authentication state of an accepted connection. `None` for a dialed connection.
     conn: Option<Arc<InboundConn>>,
 }
 
@@ -46,7 +46,7 @@ impl Incoming {
                 Poll::Ready(Ok(())) if buf.filled().is_empty() => return Poll::Ready(None),
                 Poll::Ready(Ok(())) => {
                     self.decoder.push(buf.filled());
-                    // One that sent too much has ended, which is seen above.
+                    // A connection that exceeds its byte limit is marked as closed, which the check above detects.
                     let _ = self.conn.as_ref().is_none_or(|conn| conn.on_bytes_received(buf.filled().len()));
                 }
             }
@@ -54,10 +54,10 @@ impl Incoming {
     }
 }
 
-/// Opens a stream to `addr` (ip:port) for a class.
+/// Opens a stream to `addr` (`ip:port`) that sends the messages of `out`.
 ///
 /// # Errors
-/// No connection; says why.
+/// Returns a description of the failure if the connection cannot be opened.
 pub(in crate::peers) async fn dial(
     addr: &str,
     _: Option<&Arc<Credentials>>,
@@ -68,10 +68,10 @@ pub(in crate::peers) async fn dial(
     Ok(split_and_spawn_writer(stream, out, None))
 }
 
-/// Accepts streams until it is dropped.
+/// Accepts streams until the returned future is dropped.
 ///
 /// # Errors
-/// The listener cannot be used.
+/// Fails if the listener cannot be used.
 pub(in crate::peers) async fn serve(
     listener: Listener,
     _: Option<Arc<Credentials>>,
@@ -91,14 +91,14 @@ pub(in crate::peers) async fn serve(
 fn split_and_spawn_writer(stream: TcpStream, out: Arc<SendQueue>, conn: Option<Arc<InboundConn>>) -> Incoming {
     let (stream, write_half) = tokio::io::split(stream);
     tokio::spawn(async move {
-        // A stream that broke shows on its reading side.
+        // The error is ignored because the reader sees the failure too.
         let _ = write_loop(write_half, &out).await;
         out.abort();
     });
     Incoming { stream, decoder: MessageDecoder::new(), conn }
 }
 
-/// Writes what waits with one flush, until the queue ends.
+/// Writes the queued messages in batches, with one flush per batch, until the queue is closed.
 async fn write_loop(mut stream: WriteHalf<TcpStream>, out: &SendQueue) -> io::Result<()> {
     let mut batch = BytesMut::new();
     loop {
@@ -112,7 +112,7 @@ async fn write_loop(mut stream: WriteHalf<TcpStream>, out: &SendQueue) -> io::Re
         })
         .await;
         stream.write_all(&batch).await?;
-        // The simulated network delivers nothing before a flush.
+        // The simulated network sends data only on a flush.
         stream.flush().await?;
         batch.clear();
     }

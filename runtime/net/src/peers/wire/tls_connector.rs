@@ -1,4 +1,4 @@
-//! Dialling with TLS, and finding out that one should have.
+//! Dials a peer with TLS, and detects a peer that requires TLS when this node has none.
 
 use crate::peers::LINGER_TIMEOUT;
 use crate::tls::Credentials;
@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::{BoxFuture, Service};
 
-/// The first two bytes of an alert of TLS.
+/// The first two bytes of a TLS alert record: the content type and the major version.
 const TLS_ALERT_PREFIX: u16 = 0x1503;
 
-/// Gives the library its connection to one node.
+/// A tonic connector that opens a TLS connection to one node.
 pub(super) struct Connector {
     pub tls: Arc<Credentials>,
     pub addr: String,
@@ -35,7 +35,9 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// Whether the port answers plain HTTP/2 with an alert. The library takes that for a frame of a wrong size, which explains nothing.
+/// Returns `true` if `addr` responds to a plaintext HTTP/2 preface with a TLS alert.
+///
+/// Tonic reports such an alert as a frame size error, which does not help the operator.
 pub(super) async fn requires_tls(addr: &str) -> bool {
     let probe = async {
         let mut stream = TcpStream::connect(addr).await?;

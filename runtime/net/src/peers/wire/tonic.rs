@@ -1,8 +1,8 @@
-//! The one RPC between nodes: `/wukong.peer.Peer/Link (stream bytes) returns (stream bytes)`.
+//! The production transport: the gRPC method `/wukong.peer.Peer/Link (stream bytes) returns (stream bytes)`.
 //!
-//! A message is its bytes and nothing more: what they mean is decoded in `proto` and `core`. The library carries the HTTP/2 streams.
-//! The few bytes around each message are our own, because the library takes one limit of their size for the whole stream, and here
-//! a stranger's may be much smaller than those of a node.
+//! Messages are opaque bytes here. `proto` and `core` decode them. Tonic provides the HTTP/2 streams, but this crate
+//! does the message framing itself. Tonic has one message size limit for the whole stream, whereas the limit must be
+//! much lower until the peer has authenticated.
 
 use super::framing::{MessageDecoder, encode_message};
 use super::tls_connector::{Connector, requires_tls};
@@ -34,24 +34,24 @@ use wukong_api::ids::LinkClass;
 use wukong_proto::ForeignProtocol;
 
 const METHOD: &str = "/wukong.peer.Peer/Link";
-/// Streams of one connection: each class has a connection of its own.
+/// Maximum number of HTTP/2 streams per connection. Each link class has its own connection.
 const STREAMS_PER_CONNECTION: u32 = 1;
-/// Bytes of the headers of a request, as HTTP/2 counts them. Those of a node are a few hundred.
+/// Maximum HTTP/2 header list size in bytes. A node's headers have a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 4 * 1024;
-/// Messages that leave together are cut about here.
+/// Queued messages are combined into one write until it reaches this many bytes.
 const WRITE_BATCH_BYTES: usize = 32 * 1024;
-/// Room for small messages that leave one by one.
+/// Initial capacity of the write buffer, so that small messages that are sent one at a time share an allocation.
 const WRITE_BUFFER_BYTES: usize = 8 * 1024;
-/// How long accepting rests after it failed for want of file descriptors.
+/// Delay after a failed accept, which is usually caused by a lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// A shortage that goes on is told again after this.
+/// Minimum interval between log lines about failed accepts.
 const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The receiving half of a stream.
 pub(in crate::peers) struct Incoming {
     body: Body,
     pub(super) decoder: MessageDecoder,
-    /// The connection that was dialled for this stream.
+    /// Keeps the connection of a dialed stream open. `None` for an accepted stream.
     _channel: Option<Channel>,
 }
 
@@ -65,24 +65,26 @@ impl Incoming {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => return Poll::Ready(None),
                 Some(Err(status)) => return Poll::Ready(Some(Err(status_text(&status)))),
-                // What is no data is the end of the stream, with a status that says no more than that.
+                // A frame without data holds the trailers. Their status only says that the stream has ended.
                 Some(Ok(frame)) => frame.data_ref().into_iter().for_each(|data| self.decoder.push(data)),
             }
         }
     }
 }
 
-/// Opens a stream to `addr` (host:port) for a class, on a connection of its own. The answer to it is not there yet.
+/// Opens a stream to `addr` (`host:port`) on a new connection. The stream sends the messages of `out`. Does not wait
+/// for the peer's first message.
 ///
 /// # Errors
-/// No connection; says why.
+/// Returns a description of the failure if the connection or the stream cannot be opened.
 pub(in crate::peers) async fn dial(
     addr: &str,
     tls: Option<&Arc<Credentials>>,
     _: LinkClass,
     out: Arc<SendQueue>,
 ) -> Result<Incoming, String> {
-    let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|e| format!("{addr} is no address: {e}"))?;
+    let endpoint =
+        Endpoint::from_shared(format!("http://{addr}")).map_err(|e| format!("invalid address {addr}: {e}"))?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
@@ -113,15 +115,15 @@ async fn open_stream(mut channel: Channel, out: Arc<SendQueue>) -> Result<Incomi
     let response = channel.call(request).await.map_err(|e| root_cause(&e))?;
     let status = response.status();
     if status != http::StatusCode::OK {
-        return Err(format!("something else than a node answers there: {status}"));
+        return Err(format!("the address is not the peer port of a node: HTTP status {status}"));
     }
     Ok(Incoming { body: response.into_body(), decoder: MessageDecoder::new(), _channel: Some(channel) })
 }
 
-/// Accepts streams until `stop` becomes true.
+/// Accepts streams until `shutdown` becomes `true`.
 ///
 /// # Errors
-/// The listener cannot be used.
+/// Fails if the listener cannot be used.
 pub(in crate::peers) async fn serve(
     listener: Listener,
     tls: Option<Arc<Credentials>>,
@@ -149,8 +151,9 @@ pub(in crate::peers) async fn serve(
     }
 }
 
-/// Accepts connections for as long as somebody takes them. The library's own loop would try again at once when files ran out,
-/// and again.
+/// Accepts connections and sends them to `sockets` until its receiver is dropped.
+///
+/// Tonic's own accept loop is not used because it retries without a delay when file descriptors run out.
 async fn accept_loop(
     listener: &TcpListener,
     tls: Option<Arc<Credentials>>,
@@ -161,7 +164,7 @@ async fn accept_loop(
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                // Frames are small and answers are waited for. A socket that refuses the option serves all the same.
+                // Frames are small and latency matters. The socket is still usable if setting the option fails.
                 let _ = stream.set_nodelay(true);
                 let stream = tls::MaybeTlsStream::new(stream, peer.ip(), tls.clone());
                 let socket =
@@ -174,7 +177,9 @@ async fn accept_loop(
                 if last_logged.is_none_or(|at| at.elapsed() >= ACCEPT_ERROR_LOG_INTERVAL) {
                     last_logged = Some(Instant::now());
                     tracing::warn!(
-                        "cannot accept connections of other nodes: {e}. If files ran out, raise the limit (ulimit -n, LimitNOFILE)."
+                        error = %e,
+                        "cannot accept connections from other nodes; if file descriptors ran out, raise the limit \
+                         (ulimit -n, LimitNOFILE)"
                     );
                 }
                 sleep(ACCEPT_BACKOFF).await;
@@ -183,16 +188,16 @@ async fn accept_loop(
     }
 }
 
-/// An accepted connection, which ends when its visit does.
+/// An accepted socket. Its reads and writes fail once its [`InboundConn`] is closed.
 struct InboundSocket {
     stream: tls::MaybeTlsStream,
-    /// Something has been read.
+    /// Whether a read has completed. The first bytes are checked for an unexpected TLS handshake.
     has_read: bool,
     conn: Arc<InboundConn>,
 }
 
 impl InboundSocket {
-    /// Logs a failure of TLS, which the library would keep to itself.
+    /// Logs `result` if it is a TLS error, because tonic would not report it.
     fn log_tls_error<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(e)) = &result
             && tls::is_tls_error(e)
@@ -281,18 +286,18 @@ fn status_text(status: &Status) -> String {
     }
 }
 
-/// Only the innermost cause says something to an operator: the outermost one is "transport error".
+/// Returns the text of the innermost error source. The outermost error only says "transport error".
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error).to_string()
 }
 
 const GRPC_CONTENT_TYPE: &str = "application/grpc";
 
-/// The sending half: what waits, as the body of a request or of an answer.
+/// The sending half of a stream: an HTTP request or response body that drains the send queue.
 struct Outgoing {
     out: Arc<SendQueue>,
     buffer: BytesMut,
-    /// An answer ends with its status.
+    /// Whether the `grpc-status` trailer must still be sent. Only a response has this trailer.
     trailers_pending: bool,
 }
 
@@ -324,13 +329,13 @@ impl hyper::body::Body for Outgoing {
 }
 
 impl Drop for Outgoing {
-    /// The stream broke: nothing is taken any more.
+    /// Aborts the send queue, because the transport drops the body when the stream has ended or failed.
     fn drop(&mut self) {
         self.out.abort();
     }
 }
 
-/// The accepting side.
+/// The gRPC service that passes each inbound stream to a [`StreamHandler`].
 #[derive(Clone)]
 struct PeerServer {
     on_stream: StreamHandler,
@@ -348,7 +353,7 @@ impl Service<http::Request<Body>> for PeerServer {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let conn = request.extensions().get::<Arc<InboundConn>>().cloned();
         let Some(conn) = conn.filter(|_| request.uri().path() == METHOD) else {
-            return ready(Ok(Status::unimplemented("there is only Link").into_http()));
+            return ready(Ok(Status::unimplemented("only the Link method is supported").into_http()));
         };
         let out = SendQueue::new(handshake_queue_bytes());
         let incoming = Incoming { body: request.into_body(), decoder: MessageDecoder::new(), _channel: None };

@@ -1,4 +1,4 @@
-//! What a client sends: tungstenite's context over the chunks that the reactor read.
+//! Decodes a client's WebSocket frames by feeding the chunks that the reactor reads to a tungstenite context.
 
 use bytes::Bytes;
 use std::io::{self, Cursor, Read, Write};
@@ -8,40 +8,41 @@ use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use wukong_api::limits;
 
-/// What the context takes of a chunk at a time, and what it keeps room for.
+/// Size of the context's read buffer, which is also the number of bytes that it takes from a chunk at a time.
 const READ_SIZE: usize = 1024;
-/// A context whose buffer grew for a longer frame is not used again: the buffer never shrinks.
+/// A decoder that has seen a longer frame is not reused, because its buffer never shrinks.
 const REUSABLE_FRAME_BYTES_MAX: u64 = 64 * 1024;
-/// Longest head of a client's frame: 2 bytes, 8 of length, 4 of mask.
+/// Maximum size of a client's frame header: 2 fixed bytes, 8 bytes of length and 4 bytes of mask.
 const HEADER_BYTES_MAX: usize = 14;
 
-/// What a received chunk held.
+/// A decoded WebSocket message, control frame or error.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The payload of a text or binary message; it shares the decoder's buffer.
+    /// The payload of a text or binary message. It shares the decoder's buffer.
     Data(Bytes),
-    /// A ping, and the pong frame to be written.
+    /// A ping. Holds the encoded pong frame to send in response.
     Ping(Vec<u8>),
-    /// A pong. Nothing to do, but the peer lives.
+    /// A pong. It needs no response, but shows that the peer is alive.
     Pong,
-    /// The peer closes; this close frame answers it.
+    /// A close frame. Holds the encoded close frame to send in response.
     Close(Vec<u8>),
-    /// The peer broke the protocol: close with this code.
+    /// The peer violated the protocol. The connection must be closed with this code.
     Violation(CloseCode),
 }
 
-/// Decodes the frames of one client, or of several in turn: between messages it holds nothing of any.
+/// Decodes the WebSocket frames of a client. A decoder has no client state between messages, so several clients can use
+/// it one after another.
 #[derive(Debug)]
 pub struct Decoder {
     context: WebSocketContext,
     position: FramePosition,
-    /// Bytes that a message may have.
+    /// The current message size limit in bytes.
     message_bytes_max: usize,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
-        // A message that the machine would refuse for its length is not put together.
+        // Do not assemble a message that the state machine would reject as too long.
         let message_bytes_max = limits::INBOUND_BYTES_MAX;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_SIZE)
@@ -57,7 +58,8 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Messages of strangers are short: a longer one is refused by its head.
+    /// Selects the message size limit, which is lower for unauthenticated clients. A frame above the limit is rejected
+    /// as soon as its header arrives.
     pub fn set_unauthenticated(&mut self, unauthenticated: bool) {
         let max = if unauthenticated { limits::UNAUTHENTICATED_BYTES_MAX } else { limits::INBOUND_BYTES_MAX };
         if self.message_bytes_max != max {
@@ -66,21 +68,24 @@ impl Decoder {
         }
     }
 
-    /// What `bytes` completes; to be taken to its end. After `Close` or `Violation` the decoder is of no further use.
+    /// Decodes `bytes` and returns the events that they complete.
+    ///
+    /// The caller must exhaust the iterator. After [`Event::Close`] or [`Event::Violation`], it must instead stop and
+    /// discard the decoder.
     pub fn decode<'a>(&'a mut self, bytes: &'a [u8]) -> impl Iterator<Item = Event> + 'a {
         self.position.advance(bytes);
         let mut chunk = ChunkIo { unread: bytes, output: Vec::new() };
         std::iter::from_fn(move || next_event(&mut self.context, &mut chunk))
     }
 
-    /// Whether the last chunk ended where a message ended: dropping the decoder loses nothing.
+    /// Returns `true` if the last chunk ended at a message boundary, so that dropping the decoder loses no data.
     #[inline]
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.position.remaining == 0 && self.position.header_len == 0 && !self.position.in_message
     }
 
-    /// Whether the decoder is small enough to be kept for the next chunk of any client.
+    /// Returns `true` if the decoder is idle and its buffer is small enough to keep it for any client's next chunk.
     #[inline]
     #[must_use]
     pub fn is_reusable(&self) -> bool {
@@ -95,7 +100,7 @@ fn next_event(context: &mut WebSocketContext, chunk: &mut ChunkIo<'_>) -> Option
             Ok(()) => Event::Ping(std::mem::take(&mut chunk.output)),
             Err(e) => Event::Violation(close_code(&e)),
         },
-        // Single frames are written only, never read.
+        // Tungstenite never returns `Message::Frame` from a read.
         Ok(Message::Pong(_) | Message::Frame(_)) => Event::Pong,
         Ok(Message::Close(_)) => match context.flush(chunk) {
             Ok(()) | Err(Error::ConnectionClosed) => Event::Close(std::mem::take(&mut chunk.output)),
@@ -115,7 +120,7 @@ fn close_code(error: &Error) -> CloseCode {
     }
 }
 
-/// The socket as the context sees it: gives what was read, and keeps the context's answers.
+/// An in-memory socket for the context. Reads return the received chunk, and writes collect the context's responses.
 struct ChunkIo<'a> {
     unread: &'a [u8],
     output: Vec<u8>,
@@ -137,16 +142,20 @@ impl Write for ChunkIo<'_> {
     }
 }
 
-/// Where in the stream of frames the chunks have come to. The context does not tell whether it holds a part of a
-/// message, and a connection that keeps one for nothing pays for its buffer.
+/// Tracks frame and message boundaries in the received bytes.
+///
+/// Tungstenite does not expose whether its context holds a partial message. Without that information, every connection
+/// would have to keep a context and its buffer.
 #[derive(Debug, Default)]
 struct FramePosition {
+    /// The bytes of an incomplete frame header. The first `header_len` bytes are valid.
     header: [u8; HEADER_BYTES_MAX],
     header_len: usize,
-    /// Bytes of the current frame's payload that have not arrived.
+    /// Number of payload bytes of the current frame that have not arrived yet.
     remaining: u64,
-    /// The last data frame was not the last one of its message.
+    /// Whether the last data frame was a non-final fragment of its message.
     in_message: bool,
+    /// The largest payload length seen so far, in bytes.
     longest_frame: u64,
 }
 
@@ -164,7 +173,7 @@ impl FramePosition {
             self.header_len += copied;
             self.header[before..self.header_len].copy_from_slice(&bytes[..copied]);
             let mut cursor = Cursor::new(&self.header[..self.header_len]);
-            // An incomplete head has taken all bytes; a wrong one is refused by the context.
+            // An incomplete header has consumed all remaining bytes. An invalid header is rejected by the context.
             let Ok(Some((header, len))) = FrameHeader::parse(&mut cursor) else { return };
             bytes = &bytes[cursor.position() as usize - before..];
             self.header_len = 0;
@@ -190,7 +199,7 @@ mod tests {
     const PONG: u8 = 0xA;
     const MASKED: u8 = 0x80;
 
-    /// A masked client frame.
+    /// Builds a masked client frame.
     fn client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
         let mut out = data_header(payload).as_bytes().to_vec();
         out[0] = first_byte;
@@ -201,7 +210,7 @@ mod tests {
         out
     }
 
-    /// All events up to the first that ends the connection.
+    /// Decodes `bytes` in chunks. Returns all events up to and including the first one that closes the connection.
     fn decode(bytes: &[u8], chunk_size: usize) -> Vec<Event> {
         let (mut decoder, mut events) = (Decoder::default(), Vec::new());
         for chunk in bytes.chunks(chunk_size) {
@@ -250,7 +259,7 @@ mod tests {
                 Event::Data(big[..300].to_vec().into()),
                 Event::Close(b"\x88\x03\x03\xE8x".to_vec()),
             ];
-            assert!(decode(&bytes, chunk_size) == expected, "cut {chunk_size}");
+            assert!(decode(&bytes, chunk_size) == expected, "chunk size {chunk_size}");
         }
     }
 
@@ -277,7 +286,7 @@ mod tests {
         assert_eq!(last_event(&[client_frame(TEXT, b"\xe7"), client_frame(FIN, b"")]), invalid);
         assert_eq!(last_event(&[client_frame(FIN | CLOSE, b"\x03\xe8\xff")]), invalid);
         assert_eq!(last_event(&[client_frame(FIN | CLOSE, b"")]), Some(Event::Close(vec![0x88, 0])));
-        // A code that no peer may send.
+        // 1005 is a reserved code that a peer must not send.
         let Some(Event::Close(close_frame)) = last_event(&[client_frame(FIN | CLOSE, &1005_u16.to_be_bytes())]) else {
             panic!()
         };
@@ -310,7 +319,7 @@ mod tests {
         assert_eq!(decoder.decode(&longer).count(), 1);
         decoder.set_unauthenticated(true);
         assert_eq!(decoder.decode(&longer[..8]).next(), Some(Event::Violation(CloseCode::Size)));
-        // Parts add up.
+        // The limit applies to the sum of a message's fragments.
         let mut decoder = Decoder::default();
         decoder.set_unauthenticated(true);
         assert_eq!(decoder.decode(&client_frame(BINARY, &vec![1; max])).count(), 0);

@@ -1,23 +1,26 @@
-//! Where a client is, as the proxies say that its request passed.
+//! Determines a WebSocket client's address from the headers that proxies add to the upgrade request.
 
 use std::net::{IpAddr, SocketAddr};
 use wukong_util::access::TrustedProxies;
 
-/// What an upgrade request says of its way here.
+/// The forwarding headers of an upgrade request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Forwarded {
-    /// Each hop's peer, separated by commas, the last hop last.
+    /// The comma-separated addresses that the proxies reported. Each proxy appends the address of its own peer.
     hops: String,
+    /// The value of `X-Real-Port`, or 0 if the header is missing or invalid.
     port: u16,
 }
 
 impl Forwarded {
-    /// `X-Forwarded-For`, all its lines as one list, else `X-Real-IP`; the port from `X-Real-Port` (wire-protocol 1.4).
+    /// Reads the addresses from all `X-Forwarded-For` headers, or from `X-Real-IP` if there are none. Reads the port
+    /// from `X-Real-Port` (wire-protocol 1.4).
     #[must_use]
     pub fn from_request(request: &httparse::Request<'_, '_>) -> Self {
         let joined_header = |name: &str| {
             let lines = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case(name));
-            // What is no text is kept: it ends the walk, and hides nothing that stands behind it.
+            // Keep values that are not UTF-8. They stop the search in `client_addr`, without hiding the addresses to
+            // their right.
             lines.map(|h| String::from_utf8_lossy(h.value).into_owned()).collect::<Vec<_>>().join(",")
         };
         let forwarded = joined_header("x-forwarded-for");
@@ -25,8 +28,10 @@ impl Forwarded {
         Self { hops, port: joined_header("x-real-port").trim().parse().unwrap_or(0) }
     }
 
-    /// The client's address. Anybody can write a header, so the walk begins at the socket's peer, and goes on to whom a hop names as
-    /// long as the hop is trusted; whoever is not is the client.
+    /// Returns the client's address.
+    ///
+    /// A client can forge the headers. The search therefore starts at the socket's `peer` and moves through the list
+    /// from right to left only while the current address is a trusted proxy. The first untrusted address is the client.
     #[must_use]
     pub fn client_addr(&self, peer: SocketAddr, proxies: &TrustedProxies) -> SocketAddr {
         let mut client = peer;
@@ -66,14 +71,14 @@ mod tests {
         for (headers, peer, expected) in [
             ("", "10.0.0.1", "10.0.0.1:7"),
             ("X-Forwarded-For: 8.8.8.8\r\nX-Real-Port: 99\r\n", "10.0.0.1", "8.8.8.8:99"),
-            // What the client wrote stands to the left of what the proxy saw.
+            // An address that the client forged is to the left of the address that the proxy added.
             ("X-Forwarded-For: 1.1.1.1, 8.8.8.8\r\n", "10.0.0.1", "8.8.8.8:0"),
             ("X-Forwarded-For: 1.1.1.1\r\nx-forwarded-for: 8.8.8.8, 10.0.0.2\r\n", "10.0.0.1", "8.8.8.8:0"),
             ("X-Forwarded-For: 1.1.1.1\r\n", "8.8.4.4", "8.8.4.4:7"),
             ("X-Forwarded-For: 10.1.2.3, 10.0.0.2\r\n", "127.0.0.1", "10.1.2.3:0"),
             ("X-Forwarded-For: 8.8.8.8:4567\r\n", "::1", "8.8.8.8:4567"),
             ("X-Forwarded-For: [2001:db8::1]:5, [fd00::2]\r\n", "::1", "[2001:db8::1]:5"),
-            // What cannot be read ends the walk at the last who could.
+            // An invalid entry stops the search at the last valid address.
             ("X-Forwarded-For: 1.1.1.1, unknown, 10.0.0.2\r\n", "10.0.0.1", "10.0.0.2:0"),
             ("X-Forwarded-For: 1.1.1.1, \u{fffd}, 10.0.0.2\r\n", "10.0.0.1", "10.0.0.2:0"),
             ("X-Forwarded-For: unknown\r\nX-Real-IP: 1.1.1.1\r\n", "10.0.0.1", "10.0.0.1:7"),

@@ -1,4 +1,4 @@
-//! Frames that the server sends.
+//! Encodes the WebSocket frames that the server sends.
 
 use std::io::Cursor;
 use tungstenite::Utf8Bytes;
@@ -6,10 +6,10 @@ use tungstenite::protocol::CloseFrame;
 use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tungstenite::protocol::frame::{Frame, FrameHeader};
 
-/// Longest head of a frame without a mask: 2 bytes and 8 of length.
+/// Maximum size of an unmasked frame header: 2 fixed bytes and 8 bytes of length.
 const HEADER_BYTES_MAX: usize = 10;
 
-/// Head of a frame that the server sends.
+/// The encoded header of a frame that the server sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EncodedHeader {
     bytes: [u8; HEADER_BYTES_MAX],
@@ -17,7 +17,7 @@ pub struct EncodedHeader {
 }
 
 impl EncodedHeader {
-    /// The bytes to write; none for the default.
+    /// Returns the header bytes. The default header is empty.
     #[inline]
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
@@ -25,27 +25,29 @@ impl EncodedHeader {
     }
 }
 
-/// Head of a message in one frame: text for a JSON document, binary for a frame of the binary protocol, which never begins like one
-/// (its PING, that no server sends, would be the only frame to).
+/// Returns the header for sending `body` as a single-frame message.
+///
+/// The message type is text if `body` starts with `{`, which marks a JSON document, and binary otherwise. In the binary
+/// protocol only a PING could start with that byte, and the server never sends one.
 #[inline]
 #[must_use]
 pub fn data_header(body: &[u8]) -> EncodedHeader {
     let data = if body.first() == Some(&b'{') { Data::Text } else { Data::Binary };
     let header = FrameHeader { opcode: OpCode::Data(data), ..FrameHeader::default() };
     let mut cursor = Cursor::new([0; HEADER_BYTES_MAX]);
-    header.format(body.len() as u64, &mut cursor).expect("there is room for the longest head");
+    header.format(body.len() as u64, &mut cursor).expect("the buffer fits the longest header");
     EncodedHeader { len: cursor.position() as u8, bytes: cursor.into_inner() }
 }
 
-/// A ping that says nothing.
+/// An encoded ping frame with an empty payload.
 pub const PING_FRAME: &[u8] = &[0x89, 0];
 
-/// A close frame that says no more than its code.
+/// Encodes a close frame with `code` and an empty reason.
 #[must_use]
 pub fn close_frame(code: CloseCode) -> Vec<u8> {
     let mut out = Vec::new();
     let frame = Frame::close(Some(CloseFrame { code, reason: Utf8Bytes::default() }));
-    frame.format(&mut out).expect("a vector takes all bytes");
+    frame.format(&mut out).expect("writing to a Vec cannot fail");
     out
 }
 

@@ -1,14 +1,16 @@
-//! Whatever a client sends on the WebSocket port: nothing panics, and how it is cut makes no difference.
+//! Fuzzes the WebSocket handshake and decoder. No input may cause a panic, and the result must not depend on how the
+//! input is split into chunks.
 
 use super::{Decoder, Event, Handshake, HandshakeProgress, data_header};
 use bytes::Bytes;
 use wukong_api::limits;
 use wukong_util::fuzz::{FuzzRng, run_rounds};
 
-const REQUEST: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+const REQUEST: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+    Sec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n";
 
-/// What the reactor does with what was received.
+/// One result of processing a client's input.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Refused,
@@ -16,7 +18,7 @@ enum Outcome {
     Event(Event),
 }
 
-/// A masked frame, mostly of a kind that there is.
+/// Generates a frame. Most frames are masked and have a valid opcode.
 fn generate_frame(rng: &mut FuzzRng) -> Vec<u8> {
     let payload = match rng.below(8) {
         0 => "群".into(),
@@ -30,7 +32,7 @@ fn generate_frame(rng: &mut FuzzRng) -> Vec<u8> {
         0 => rng.u64() as u8,
         1 => 0x88,
         2..5 => [0x89, 0x8A, 0x80][rng.below(3)],
-        // Parts of messages.
+        // Non-final fragments.
         5 | 6 => [0x00, 0x01, 0x02][rng.below(3)],
         _ => [0x81, 0x82][rng.below(2)],
     };
@@ -49,7 +51,7 @@ fn generate_stream(rng: &mut FuzzRng) -> Vec<u8> {
         rng.corrupt(&mut out);
     }
     if rng.one_in(16) {
-        // Longer than a request may be.
+        // Add a long header, which may exceed the request size limit.
         let filler = ["X: ", &"y".repeat(rng.below(10_000)), "\r\n"].concat();
         out.splice(16.min(out.len())..16.min(out.len()), filler.into_bytes());
     }
@@ -61,7 +63,7 @@ fn generate_stream(rng: &mut FuzzRng) -> Vec<u8> {
     out
 }
 
-/// As `Reactor::on_bytes` does it: a decoder that holds nothing is dropped, or used again.
+/// Processes `chunks` like `Reactor::on_bytes`, including dropping or reusing an idle decoder.
 fn serve(chunks: &[&[u8]]) -> Vec<Outcome> {
     let (mut outcomes, mut pending_handshake, mut spare_decoder) = (Vec::new(), Some(Handshake::default()), None);
     for chunk in chunks {
@@ -102,15 +104,15 @@ fn fuzz_websocket() {
         let payload_lens = unsplit.iter().map(|outcome| match outcome {
             Outcome::Event(Event::Data(payload)) => payload.len(),
             Outcome::Event(Event::Ping(response) | Event::Close(response)) => {
-                assert!(response.len() <= 127, "control frames are short");
+                assert!(response.len() <= 127, "a control frame is longer than 127 bytes");
                 0
             }
             _ => 0,
         });
         let payload_bytes: usize = payload_lens.inspect(|len| assert!(*len <= limits::INBOUND_BYTES_MAX)).sum();
-        assert!(payload_bytes <= stream.len(), "nothing grows");
+        assert!(payload_bytes <= stream.len(), "the payloads are larger than the input");
         let chunks = rng.split_randomly(&stream);
         let lens: Vec<usize> = chunks.iter().map(|p| p.len()).collect();
-        assert!(serve(&chunks) == unsplit, "{lens:?} of {:?}", Bytes::from(stream));
+        assert!(serve(&chunks) == unsplit, "chunk lengths {lens:?}, input {:?}", Bytes::from(stream));
     });
 }

@@ -1,4 +1,6 @@
-//! The HTTP request that opens a WebSocket: any path, version 13, no extension, no sub-protocol.
+//! Handles the HTTP upgrade request that opens a WebSocket.
+//!
+//! Any path is accepted. The protocol version must be 13. No extension or subprotocol is negotiated.
 
 use super::forwarded::Forwarded;
 use base64::Engine;
@@ -8,51 +10,60 @@ use tungstenite::handshake::derive_accept_key;
 use wukong_proto::ForeignProtocol;
 use wukong_util::access::Origins;
 
-/// Bytes of a request: beyond it the request is refused. More than other strangers may send: browsers add all cookies of the site, and
-/// others allow them 8 KiB, too.
+/// Maximum size of an upgrade request in bytes. It is above the usual limit for unauthenticated connections because
+/// browsers add all cookies of the site. Other servers also allow 8 KiB.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
 
-/// A request that is still arriving.
+/// Buffers and validates a WebSocket upgrade request.
 #[derive(Debug, Default)]
 pub struct Handshake {
     received: Vec<u8>,
-    /// The web pages that may open a WebSocket; none listed: all.
+    /// The browser origins that may open a WebSocket. An empty list allows all origins.
     origins: Arc<Origins>,
 }
 
+/// The result of [`Handshake::feed`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum HandshakeProgress {
+    /// The request is incomplete.
     NeedMore,
+    /// The request is valid, and the connection is now a WebSocket.
     Accepted(AcceptedUpgrade),
-    /// Answer and close.
+    /// The request is rejected. The caller must send the response and close the connection.
     Refused(Refusal),
 }
 
+/// A rejected upgrade request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
+    /// The complete HTTP error response.
     pub response: String,
-    /// The same in a few words, for the log.
+    /// A short reason for the log. It is also the body of the response.
     pub reason: &'static str,
 }
 
+/// An accepted upgrade request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AcceptedUpgrade {
+    /// The complete `101 Switching Protocols` response to send.
     pub response: String,
-    /// Frames that came in one piece with the request.
+    /// The bytes that were received after the request. They are the start of the first WebSocket frames.
     pub rest: Vec<u8>,
-    /// Where the client is, as proxies in front of us say.
+    /// The request's forwarding headers, from which the client's address is determined.
     pub forwarded: Forwarded,
 }
 
 impl Handshake {
+    /// Creates a handshake that accepts browser requests only from `origins`. An empty list allows all origins.
     #[must_use]
     pub fn new(origins: Arc<Origins>) -> Self {
         Self { received: Vec::new(), origins }
     }
 
+    /// Appends received bytes, and validates the request once it is complete.
     pub fn feed(&mut self, bytes: &[u8]) -> HandshakeProgress {
-        // Only a request may be long; what follows it is bounded by one read.
+        // The size limit applies only to the request. The bytes after it are bounded by the size of one read.
         let before = self.received.len();
         self.received.extend_from_slice(bytes);
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
@@ -75,7 +86,7 @@ impl Handshake {
             Ok(_) | Err(httparse::Error::TooManyHeaders) => HandshakeProgress::Refused(refuse(
                 "431 Request Header Fields Too Large",
                 "",
-                "the request head is longer than 8 KiB",
+                "the request headers are larger than 8 KiB",
             )),
             Err(_) => {
                 let reason = match ForeignProtocol::guess(&self.received) {
@@ -88,7 +99,8 @@ impl Handshake {
     }
 }
 
-/// Browsers name the page in whose name they ask; who says nothing is no page.
+/// Checks the `Origin` headers against the allow list. A request without the header does not come from a browser, and
+/// is allowed.
 fn check_origin(request: &httparse::Request<'_, '_>, origins: &Origins) -> Result<(), Refusal> {
     let mut origin_headers = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case("origin"));
     let is_allowed =
@@ -96,38 +108,41 @@ fn check_origin(request: &httparse::Request<'_, '_>, origins: &Origins) -> Resul
     if origins.0.is_empty() || origin_headers.all(is_allowed) {
         return Ok(());
     }
-    let reason = "pages of this origin may not open a WebSocket here: --allowed-origins names those that may";
+    let reason = "this origin is not allowed to open a WebSocket; add it to --allowed-origins";
     Err(refuse("403 Forbidden", "", reason))
 }
 
+/// Validates the upgrade request (RFC 6455, section 4.2.1) and returns the `101` response.
 fn accept(request: &httparse::Request<'_, '_>) -> Result<String, Refusal> {
     if request.method != Some("GET") || request.version != Some(1) {
-        return Err(refuse("400 Bad Request", "", "a WebSocket is opened with a GET request of HTTP/1.1"));
+        return Err(refuse("400 Bad Request", "", "a WebSocket upgrade must be an HTTP/1.1 GET request"));
     }
     if !has_token(request, "upgrade", "websocket") || !has_token(request, "connection", "upgrade") {
-        let reason = "this port speaks WebSocket; the HTTP API is on a port of its own (5001 unless configured)";
+        let reason = "this port only accepts WebSocket connections; the HTTP API has its own port (5001 by default)";
         return Err(refuse("426 Upgrade Required", "Upgrade: websocket\r\n", reason));
     }
     if header(request, "sec-websocket-version") != Some("13") {
-        let reason = "only version 13 of the WebSocket protocol is spoken here";
+        let reason = "only version 13 of the WebSocket protocol is supported";
         return Err(refuse("426 Upgrade Required", "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n", reason));
     }
     let key = header(request, "sec-websocket-key").unwrap_or_default();
     if STANDARD.decode(key).is_ok_and(|k| k.len() == 16) {
         let accept_key = derive_accept_key(key.as_bytes());
         let response = format!(
-            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {accept_key}\r\n\r\n"
+            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: \
+             {accept_key}\r\n\r\n"
         );
         Ok(response)
     } else {
-        Err(refuse("400 Bad Request", "", "Sec-WebSocket-Key must be the base64 of 16 bytes"))
+        Err(refuse("400 Bad Request", "", "Sec-WebSocket-Key must be 16 bytes encoded as base64"))
     }
 }
 
 fn refuse(status: &str, headers: &str, reason: &'static str) -> Refusal {
     let length = reason.len() + 1;
     let response = format!(
-        "HTTP/1.1 {status}\r\n{headers}Connection: close\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\r\n{reason}\n"
+        "HTTP/1.1 {status}\r\n{headers}Connection: close\r\nContent-Type: text/plain; charset=utf-8\r\n\
+         Content-Length: {length}\r\n\r\n{reason}\n"
     );
     Refusal { response, reason }
 }
@@ -153,7 +168,8 @@ fn has_token(request: &httparse::Request<'_, '_>, name: &str, token: &str) -> bo
 mod tests {
     use super::*;
 
-    const VALID_REQUEST: &str = "GET /any?path=1 HTTP/1.1\r\nHost: x\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
+    const VALID_REQUEST: &str = "GET /any?path=1 HTTP/1.1\r\nHost: x\r\nUpgrade: WebSocket\r\nConnection: keep-alive, \
+        Upgrade\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
         Sec-WebSocket-Extensions: permessage-deflate\r\n";
 
@@ -171,7 +187,7 @@ mod tests {
     #[test]
     fn rfc_example_is_accepted_and_trailing_bytes_are_kept() {
         let HandshakeProgress::Accepted(accepted) = feed_all(&format!("{VALID_REQUEST}\r\nframes")) else {
-            panic!("refused")
+            panic!("the request was not accepted")
         };
         assert!(accepted.response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
         assert!(!accepted.response.contains("Extensions") && !accepted.response.contains("Sec-WebSocket-Protocol"));

@@ -1,8 +1,8 @@
-//! The server side of WebSocket (RFC 6455) without IO: bytes in, events out, by tungstenite.
+//! A sans-IO implementation of the server side of WebSocket (RFC 6455), built on tungstenite.
 //!
-//! The reactor reads and writes the sockets. A [`Decoder`] owns buffers, so a connection has one only while a part of a
-//! message is there; an idle connection holds no bytes. What the server sends needs no state: a head goes in front of
-//! the machine's bytes, which are not copied.
+//! The reactor does all socket I/O. A [`Decoder`] owns buffers, so a connection keeps one only while a message is
+//! partially received. An idle connection has no buffer. Sending is stateless: a frame header is written before the
+//! state machine's bytes, which are not copied.
 
 mod decoder;
 mod forwarded;

@@ -1,4 +1,4 @@
-//! Every flaw is found, and only flaws are.
+//! Tests that `ChannelCheck` detects each kind of violation and reports no false positives.
 
 use super::*;
 
@@ -44,7 +44,7 @@ impl Fixture {
 fn clean_run_has_no_violations() {
     let mut fixture = Fixture::with_sent(1000);
     for no in 0..1000 {
-        // Delivery may overtake the ack.
+        // The RECV may arrive before the SENDACK.
         if no % 2 == 0 {
             assert_eq!(fixture.recv(no, no + 5), DeliveryOutcome::First { due: no * 10, is_last: true });
         }
@@ -81,7 +81,7 @@ fn duplicate_acks_and_deliveries_are_detected() {
     assert_eq!(fixture.recv_with(0, 2, Flags::DUP, true), DeliveryOutcome::Violation);
     fixture.ack(1, 3);
     fixture.recv(1, 3);
-    assert_eq!(fixture.violation_kinds(), ["delivered twice", "gap", "second SENDACK", "stored twice"]);
+    assert_eq!(fixture.violation_kinds(), ["delivered twice", "duplicate SENDACK", "gap", "stored twice"]);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn duplicate_of_evicted_message_is_detected() {
     }
     assert_eq!(fixture.recv(0, 1), DeliveryOutcome::Violation);
     assert_eq!(fixture.ack(0, 1), AckOutcome::Violation);
-    assert_eq!(fixture.violation_kinds(), ["delivered twice", "second SENDACK"]);
+    assert_eq!(fixture.violation_kinds(), ["delivered twice", "duplicate SENDACK"]);
 }
 
 #[test]
@@ -151,16 +151,17 @@ fn rejected_message_must_not_be_delivered() {
     assert_eq!(fixture.ack_with(0, 0, limit), AckOutcome::Refused(limit));
     assert_eq!((fixture.pair.unacked(), fixture.pair.undelivered()), (3, 3));
     fixture.ack_with(1, 0, system);
-    // The outcome of this one was unknown; it was stored.
+    // `SystemError` leaves the outcome unknown, so delivering this message is not a violation.
     assert_eq!(fixture.recv(1, 1), DeliveryOutcome::First { due: 10, is_last: false });
     fixture.recv(2, 2);
     fixture.ack_with(2, 0, limit);
     fixture.ack(3, 3);
     fixture.recv(3, 3);
-    assert_eq!(fixture.violation_kinds(), ["refused but delivered"]);
+    assert_eq!(fixture.violation_kinds(), ["rejected but delivered"]);
 }
 
-/// Two senders by turns, three receivers; every call is (receiver, message, seq).
+/// Checks a group with two alternating senders and three receivers, and returns the kinds of violations found. `acks`
+/// holds (message number, seq), and `recvs` holds (receiver, message number, seq).
 fn check_group(messages: u64, acks: &[(u64, u64)], recvs: &[(usize, u64, u64)]) -> Vec<&'static str> {
     let (mut group, mut violations) = (ChannelCheck::new("g".into(), 2, 3), Violations::default());
     for no in 0..messages {
@@ -199,7 +200,7 @@ fn group_receivers_get_each_message_once_with_same_seq() {
     let with_extra = |extra| valid.iter().copied().chain([extra]).collect::<Vec<_>>();
     assert_eq!(check_group(2, &acks, &with_extra((1, 1, 2))), ["delivered twice"]);
     assert_eq!(check_group(2, &acks, &with_extra((1, 1, 3))), ["stored twice"]);
-    // One receiver is told other seqs than the rest.
+    // One receiver sees a different seq than the others.
     let other = [(0, 0, 1), (1, 0, 1), (2, 0, 1), (0, 1, 2), (1, 1, 2), (2, 1, 3)];
     assert_eq!(check_group(2, &acks, &other), ["SENDACK and RECV differ", "gap"]);
 }

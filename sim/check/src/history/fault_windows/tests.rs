@@ -1,3 +1,5 @@
+//! Tests how fault windows are derived from a history and how they extend deadlines.
+
 use super::*;
 use crate::oracle::synthetic::history;
 

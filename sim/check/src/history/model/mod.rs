@@ -1,6 +1,9 @@
-//! What the accepted changes of a back end amount to: who may have been on a list, what a flag may have been, and which reasons a
-//! SEND may have been given, over any span of the run. A change without an answer may have happened or not; two that overlap happened
-//! in either order. So every question has a set of answers, and an oracle objects only to what is in none.
+//! A model of the server state that results from the API calls of a run.
+//!
+//! For any time range, the model tells which users may have been on a list, which values a flag may have had, and which
+//! reason codes a SEND may have received. A call without a response may or may not have taken effect, and concurrent
+//! calls may have taken effect in either order. Each query therefore returns a set of possible values, and an oracle
+//! reports a violation only for a value outside that set.
 
 mod register;
 mod rows;
@@ -22,13 +25,15 @@ use wukong_api::limits::{CALL_TIMEOUT, OUTBOX_WAIT_TIMEOUT};
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
 
-/// Time that the outbox may take, while the process is up.
+/// Maximum time that an outbox entry may take to complete while the process is running, in nanoseconds.
 pub const OUTBOX_DELAY_MAX: u64 = 5 * SEC;
 
-/// A list's changes: those of single uids, and those of the whole.
+/// The changes of one member, deny or allow list.
 #[derive(Clone, Debug, Default)]
 struct ListHistory {
+    /// Additions (`true`) and removals (`false`), by uid.
     uids: BTreeMap<Text, Register<bool>>,
+    /// Replacements of the whole list.
     sets: Vec<(Op, BTreeSet<Text>)>,
 }
 
@@ -52,7 +57,7 @@ impl ListHistory {
     }
 }
 
-/// A change of members that began later, at another node, may have come first.
+/// Returns whether a member change that started during `op` may have been applied first, through another node.
 fn may_be_overtaken(h: &History, key: &ChannelKey, op: Op) -> bool {
     let changes = |c: &Call| matches!(&c.request, ApiRequest::ChangeList { channel, list: ListKind::Members, .. } if channel == key);
     h.is_cluster() && h.calls.iter().any(|c| (op.started..op.ended).contains(&c.started) && changes(c))
@@ -65,23 +70,30 @@ enum FlagWrite {
     Disbanded,
 }
 
-/// See the module. All times are ns of the run.
+/// The possible states of channels, lists, tokens and membership rows over the course of a run.
+///
+/// All times are nanoseconds since the start of the run. A query with `from` and `to` returns every value that was
+/// possible at some time in `from..=to`.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     lists: BTreeMap<(ChannelKey, ListKind), ListHistory>,
     flags: BTreeMap<ChannelKey, Vec<Change<FlagWrite>>>,
+    /// Whether each channel has a record.
     records: BTreeMap<ChannelKey, Register<bool>>,
     system_uids: BTreeMap<Text, Register<bool>>,
-    /// By uid and device flag: the token and its level.
+    /// The token and the device level, by uid and device flag.
     tokens: BTreeMap<(Text, u8), Register<(Text, u8)>>,
+    /// The changes of each membership row, by uid and channel.
     rows: BTreeMap<(Text, ChannelKey), Vec<rows::RowChange>>,
+    /// The times at which a process exited, in order.
     crashes: Vec<u64>,
-    /// Of a cluster.
+    /// The fault windows of a cluster. `None` for a standalone node.
     fault_windows: Option<FaultWindows>,
     person_whitelist: bool,
 }
 
 impl Model {
+    /// Builds the model from the API calls in `h`.
     #[must_use]
     pub fn new(h: &History) -> Self {
         let fault_windows = h.is_cluster().then(|| FaultWindows::new(h));
@@ -97,7 +109,10 @@ impl Model {
         m
     }
 
-    /// A long list that another one overtook was refused, but who was staged until then may have got their row.
+    /// Applies the possible side effects of a rejected list replacement.
+    ///
+    /// A long list is staged in several steps, and the call is rejected if another replacement overtakes it. The users
+    /// staged before that may already have a membership row.
     fn apply_staged(&mut self, h: &History, call: &Call) {
         let ApiRequest::ChangeList { channel, list, change: change @ ListChange::Set(uids) } = &call.request else {
             return;
@@ -109,11 +124,12 @@ impl Model {
         }
     }
 
-    /// When a call took effect, if it did; none: it certainly did not.
+    /// Returns the interval in which `call` may have taken effect, or `None` if it certainly had no effect.
     #[must_use]
     pub fn op(&self, call: &Call) -> Option<Op> {
         let unknown = || {
-            // It outlives the node that was asked, in mail or in a log, until the cluster has been well for longer than it may take.
+            // The call can outlive the node that received it, in a shard message or a Raft log. It may take effect
+            // until the cluster has been fault-free for longer than the call can take.
             if let Some(fault_windows) = &self.fault_windows {
                 return Op {
                     started: call.started,
@@ -121,7 +137,8 @@ impl Model {
                     certain: false,
                 };
             }
-            // What a dead process did not finish is on the disk or it is not: later changes come after it.
+            // After a process exits, its unfinished change is either on disk or lost. All later changes are ordered
+            // after it.
             let end = self.crashes.partition_point(|at| *at < call.started);
             Op { started: call.started, ended: self.crashes.get(end).copied().unwrap_or(u64::MAX), certain: false }
         };
@@ -139,7 +156,7 @@ impl Model {
                 self.records.entry(channel.clone()).or_default().push(Change { op, value: true });
             }
             ApiRequest::Disband { channel } => {
-                // Of a channel that has no record nothing is made.
+                // Disbanding a channel that has no record does not create one.
                 let exists = self.exists(channel, op.started, op.ended);
                 let op = Op { certain: op.certain && !exists.no, ..op };
                 self.flags.entry(channel.clone()).or_default().push(Change { op, value: FlagWrite::Disbanded });
@@ -203,7 +220,9 @@ impl Model {
         }
     }
 
-    /// How long after its answer the rows of a change may still be on their way. Each page of them takes a sync, so a slow disk counts.
+    /// Returns how long the membership rows may lag behind the response to `op`.
+    ///
+    /// Each page of rows needs a sync, so slow-disk faults extend this time.
     fn slack(h: &History, op: Op) -> u64 {
         let slack = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
         let slow = h
@@ -213,9 +232,11 @@ impl Model {
         slack + slow.map(|(_, _, to)| to.saturating_sub(op.ended)).max().unwrap_or(0)
     }
 
-    /// When the rows of other slots follow a change: before its answer, unless the call got tired of waiting for them.
+    /// Returns the time by which the membership rows in other slots reflect `op`.
+    ///
+    /// This is the time of the response, unless the call timed out waiting for the outbox or may have been retried.
     fn rows_updated_at(&self, h: &History, op: Op) -> u64 {
-        // A call that is repeated to the next leader finds its change made, and has nothing to wait for.
+        // A call that is retried at a new leader finds its change already applied and does not wait for the outbox.
         let retried = self.fault_windows.as_ref().is_some_and(|t| t.is_disrupted(op.started, op.ended));
         if !retried && op.ended.saturating_sub(op.started) < OUTBOX_WAIT_TIMEOUT.as_nanos() as u64 {
             return op.ended;
@@ -228,7 +249,7 @@ impl Model {
         for (at, event) in &h.events {
             match event {
                 Event::Crash { .. } => down = (op.started..=ended).contains(at),
-                // What is owed is on the disk, and paid after the start.
+                // Pending outbox entries are on disk and complete after the restart.
                 Event::Boot { .. } if std::mem::take(&mut down) => ended = ended.max(at + slack),
                 _ => {}
             }
@@ -236,7 +257,7 @@ impl Model {
         if down { u64::MAX } else { ended }
     }
 
-    /// What a change of a list does to the rows of conversations. Only users of the run are followed.
+    /// Records the effect of a list change on membership rows. Only the users in `History::users` are tracked.
     fn apply_row_changes(
         &mut self,
         h: &History,
@@ -252,13 +273,14 @@ impl Model {
         for uid in &h.users {
             let row_change = match (list, named.contains(uid), adds) {
                 (ListKind::Members, true, true) if matches!(change, ListChange::Add(_)) => {
-                    // Who is a member already keeps what they have; others may take them off the list at the same time.
+                    // An existing member keeps the row unchanged, but a concurrent call may remove that member from the
+                    // list.
                     let new = self.is_member(key, uid, op.started, op.ended).is_impossible();
                     rows::RowChange::joined(Op { certain: op.certain && new, ..op }, rows_updated_at, call, true)
                 }
                 (ListKind::Members, true, true) => rows::RowChange::joined(op, rows_updated_at, call, false),
-                // Who was a member until now has left: the row ends with the list that this one took the place of. That may be the list of
-                // a call that began later.
+                // A previous member is removed. The row ends when the replaced list is cleaned up, and that list may
+                // come from a call that started later.
                 (ListKind::Members, false, _) if matches!(change, ListChange::Set(_)) => {
                     let member = self.is_member(key, uid, op.started, op.ended);
                     let ended = rows_updated_at.max(op.ended.saturating_add(Self::slack(h, op)));
@@ -267,7 +289,7 @@ impl Model {
                 (ListKind::Members, true, false) | (ListKind::Denied, true, true) => {
                     rows::RowChange::ended(op, rows_updated_at)
                 }
-                // Back from the deny list: their row lives again if they are a member.
+                // Removal from the deny list reactivates the row if the user is a member.
                 (ListKind::Denied, true, false) => {
                     let member = if may_be_overtaken(h, key, op) {
                         Maybe::ANY
@@ -281,7 +303,7 @@ impl Model {
                     }
                 }
                 (ListKind::Denied, false, _) if matches!(change, ListChange::Set(_)) => {
-                    // Who was denied until now may have a row again.
+                    // A user who was on the replaced deny list may get an active row again.
                     if self.on_list(key, ListKind::Denied, uid, 0, op.ended) == Maybe::NO {
                         continue;
                     }
@@ -293,23 +315,25 @@ impl Model {
         }
     }
 
-    /// On a list of a channel at some moment of the span, or not on it.
+    /// Returns whether `uid` may have been on the given list of channel `key` in `from..=to`.
     #[must_use]
     pub fn on_list(&self, key: &ChannelKey, list: ListKind, uid: &str, from: u64, to: u64) -> Maybe {
         self.lists.get(&(key.clone(), list)).map_or(Maybe::NO, |c| c.contains(uid, from, to))
     }
 
+    /// Returns whether `uid` may have been a member of channel `key` in `from..=to`.
     #[must_use]
     pub fn is_member(&self, key: &ChannelKey, uid: &str, from: u64, to: u64) -> Maybe {
         self.on_list(key, ListKind::Members, uid, from, to)
     }
 
+    /// Returns whether channel `key` may have had a record in `from..=to`.
     #[must_use]
     pub fn exists(&self, key: &ChannelKey, from: u64, to: u64) -> Maybe {
         self.records.get(key).map_or(Maybe::NO, |r| register::possible_flag(r, from, to))
     }
 
-    /// One of a channel's flags.
+    /// Returns the possible values in `from..=to` of the channel flag that `get_flag` selects.
     #[must_use]
     pub fn flag(&self, key: &ChannelKey, get_flag: fn(&ChannelFlags) -> bool, from: u64, to: u64) -> Maybe {
         let Some(all) = self.flags.get(key) else { return Maybe::NO };
@@ -324,6 +348,7 @@ impl Model {
         register::possible_flag(&register, from, to)
     }
 
+    /// Returns whether `uid` may have been a system account in `from..=to`.
     #[must_use]
     pub fn is_system(&self, uid: &str, from: u64, to: u64) -> Maybe {
         if uid == wukong_api::ids::channel::SYSTEM_UID {
@@ -332,7 +357,9 @@ impl Model {
         self.system_uids.get(uid.as_bytes()).map_or(Maybe::NO, |r| register::possible_flag(r, from, to))
     }
 
-    /// Tokens and levels that a device flag may have had.
+    /// Returns the `(token, device level)` pairs that `uid` may have had for device flag `flag` in `from..=to`.
+    ///
+    /// An empty token means that no token was set.
     #[must_use]
     pub fn tokens(&self, uid: &Text, flag: u8, from: u64, to: u64) -> Vec<(Text, u8)> {
         let none = (Text::default(), 0);
@@ -341,8 +368,9 @@ impl Model {
             .map_or_else(|| vec![none.clone()], |r| register::possible_values(r, &none, from, to))
     }
 
-    /// Whether a device of this flag, and whether one of another, was given a token by some moment of the span; it may have been taken
-    /// back since.
+    /// Returns whether `uid` may have been issued a token by some time in `from..=to`, even if it was revoked later.
+    ///
+    /// The first value is for device flag `flag`, and the second is for all other device flags.
     #[must_use]
     pub fn has_token(&self, uid: &Text, flag: u8, from: u64, to: u64) -> (Maybe, Maybe) {
         let (mut own, mut others) = (Maybe::NO, Maybe::NO);
@@ -359,7 +387,7 @@ impl Model {
         (own, others)
     }
 
-    /// Calls that ended, or may have, connections of this flag within the span.
+    /// Returns whether an API call may have disconnected the devices of `uid` with device flag `flag` in `from..=to`.
     #[must_use]
     pub fn may_quit(&self, uid: &Text, flag: u8, from: u64, to: u64) -> bool {
         let Some(all) = self.tokens.get(&(uid.clone(), flag)) else { return false };
@@ -367,7 +395,7 @@ impl Model {
         all.iter().filter(quits).any(|c| c.op.started <= to && (c.op.ended >= from || c.op.ended == u64::MAX))
     }
 
-    /// Whether a message of `channel` may be for `user` at some moment of the span, and whether not.
+    /// Returns whether `user` may have been a recipient of the messages of `channel` in `from..=to`.
     #[must_use]
     pub fn receives(&self, h: &History, channel: ChannelIx, user: UserIx, from: u64, to: u64) -> Maybe {
         let c = &h.channels[h.origin(channel) as usize];
@@ -380,25 +408,28 @@ impl Model {
         }
     }
 
-    /// Something may have changed a user's row of a channel besides its messages.
+    /// Returns whether any API call may have changed the membership row of `uid` in channel `key`. Sending a message
+    /// does not count.
     #[must_use]
     pub fn has_row_changes(&self, key: &ChannelKey, uid: &Text) -> bool {
         self.rows.contains_key(&(uid.clone(), key.clone()))
     }
 
-    /// Somebody may have ended a user's row of a channel by then.
+    /// Returns whether an API call may have ended the membership of `uid` in channel `key` by time `at`.
     #[must_use]
     pub fn may_have_ended(&self, key: &ChannelKey, uid: &Text, at: u64) -> bool {
         self.rows.get(&(uid.clone(), key.clone())).is_some_and(|t| rows::may_have_ended(t, at))
     }
 
-    /// What a user's row of a channel with members may be at the end of the span, having begun as nothing.
+    /// Returns the possible states at time `to` of the membership row of `uid` in a channel that has a member list.
+    ///
+    /// Initially there is no row. A change that has not completed before `from` may or may not be applied.
     #[must_use]
     pub fn row(&self, key: &ChannelKey, uid: &Text, completion: Completion, from: u64, to: u64) -> RowState {
         self.row_from(RowState::default(), key, uid, completion, (from, to))
     }
 
-    /// The same for a channel that gives its parties a row with its first message.
+    /// Like [`Self::row`], for a channel whose first message creates the rows of both participants.
     #[must_use]
     pub fn pair_row(&self, key: &ChannelKey, uid: &Text, completion: Completion, from: u64, to: u64) -> RowState {
         self.row_from(RowState::pair(), key, uid, completion, (from, to))

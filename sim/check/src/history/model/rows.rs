@@ -1,23 +1,29 @@
-//! What a user's row of a channel may hold: cursors as ranges, since a row is made and moved while others write.
+//! Models the possible states of a membership row, which links a user to a channel.
+//!
+//! Cursors are modeled as ranges, because rows are created and updated while other users append messages.
 
 use super::register::{Maybe, Op};
 use crate::history::{Call, ChannelIx, Event, History};
 use std::collections::BTreeMap;
 use wukong_api::api::CursorMove;
 
-/// A seq that is known up to a range.
+/// The inclusive range of values that a seq may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SeqRange {
+    /// The lowest possible seq.
     pub low: u64,
+    /// The highest possible seq.
     pub high: u64,
 }
 
 impl SeqRange {
+    /// Creates the range `low..=high`. If `high` is below `low`, the range contains only `low`.
     #[must_use]
     pub const fn new(low: u64, high: u64) -> Self {
         Self { low, high: if high < low { low } else { high } }
     }
 
+    /// Returns the smallest range that contains both ranges.
     fn hull(self, other: Self) -> Self {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
@@ -31,16 +37,18 @@ impl SeqRange {
     }
 }
 
-/// What a row may be.
+/// The possible states of a membership row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowState {
+    /// Whether the membership is active.
     pub live: Maybe,
-    /// Some row is there, living or ended.
+    /// Whether a row exists, active or ended.
     pub exists: Maybe,
+    /// Seq up to which the user has read the channel.
     pub read: SeqRange,
-    /// Nothing up to here is shown or counted.
+    /// Seq up to which messages are neither shown nor counted as unread.
     pub hidden_up_to: SeqRange,
-    /// Where the commands of the channel begin for them; at the very end until they join for the first time.
+    /// Seq of the command channel after which commands are for this user. `u64::MAX` until the user first joins.
     pub commands: SeqRange,
 }
 
@@ -58,15 +66,17 @@ impl Default for RowState {
 }
 
 impl RowState {
-    /// As the first message of two makes it.
+    /// Returns the state of a row that was created by the first message of a two-party channel.
     #[must_use]
     pub fn pair() -> Self {
         Self { live: Maybe::YES, exists: Maybe::YES, commands: SeqRange::default(), ..Self::default() }
     }
 
-    /// A read position was set: that of a live row moves, who has none gets one (6.3), and nobody is brought back who left.
+    /// Returns the state after a call sets the read cursor to `read`.
+    ///
+    /// An active row becomes `moved`. If there is no row, one is created (semantics 6.3). An ended row stays ended.
     fn with_read_cursor(self, read: SeqRange, moved: Self) -> Self {
-        // Which commands are for somebody who was on no list, only their first real row says.
+        // The user was on no list, so the command cursor is unknown until the user really joins.
         let new = Self { read, commands: SeqRange::new(0, u64::MAX), ..Self::pair() };
         let moved = Self { live: Maybe::YES, ..moved };
         let left = Self { live: Maybe::NO, ..self };
@@ -77,7 +87,9 @@ impl RowState {
         possible.fold(first, Self::hull)
     }
 
-    /// They take part, for the first time or again, and have read up to here. Who comes back takes the commands that waited.
+    /// Returns the state after the user joins or rejoins with the read cursor at `read`.
+    ///
+    /// A user who rejoins still receives the commands that were pending.
     fn joined(self, read: SeqRange, commands: SeqRange) -> Self {
         let new = Self { read, commands: self.commands.min(commands), ..Self::pair() };
         let unchanged = Self { live: Maybe::YES, ..self };
@@ -88,6 +100,7 @@ impl RowState {
         }
     }
 
+    /// Returns a state that allows everything that either state allows.
     fn hull(self, other: Self) -> Self {
         let either = |a: Maybe, b: Maybe| Maybe { yes: a.yes || b.yes, no: a.no || b.no };
         Self {
@@ -102,32 +115,38 @@ impl RowState {
 
 #[derive(Clone, Copy, Debug)]
 enum RowChangeKind {
-    /// They take part; with the channel's last seq, and that of its commands. True: they were not on the list before.
+    /// The user joined. Holds the last seq of the channel, the last seq of its command channel, and whether the change
+    /// was an addition to the list (not a replacement of it).
     Joined(SeqRange, SeqRange, bool),
-    /// They are denied no more.
+    /// The user was removed from the deny list.
     Readmitted,
+    /// The user was removed from the members or added to the deny list.
     Ended,
-    /// With the seq to which it moves.
+    /// A cursor was moved. Holds the requested move and the target seq.
     Moved(CursorMove, SeqRange),
 }
 
-/// Something that changes a row.
+/// One change to a membership row.
 #[derive(Clone, Copy, Debug)]
 pub struct RowChange {
     op: Op,
-    /// When the row has followed, which may be after the answer.
+    /// Time by which the row reflects the change. This can be later than the API response.
     rows_updated_at: u64,
     kind: RowChangeKind,
 }
 
-/// What a call knew of a channel's end; without an answer nobody knows how far it went.
+/// Returns the possible last seqs, during `call`, of the channel in `call.bounds[index]`. A call without a response has
+/// no upper bound.
 fn last_seq(call: &Call, index: usize) -> SeqRange {
     call.bounds.get(index).map_or(SeqRange::new(0, u64::MAX), |(_, low, high)| {
         SeqRange::new(*low, if call.ended.is_some() { *high } else { u64::MAX })
     })
 }
 
-/// Whether the seqs of a channel are hidden from a user. After a crash or a cut another message may have taken the place of one.
+/// Returns, for each stored seq of channel `target`, whether an audience hides that message from `uid`.
+///
+/// The result is ambiguous if another message reused the seq after a crash or a log truncation. The map is empty if no
+/// message of the channel has an audience.
 pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, Maybe> {
     let mut seqs = BTreeMap::new();
     if h.intents.iter().all(|i| i.audience.is_empty() || i.channel != Some(target)) {
@@ -186,9 +205,9 @@ impl RowChange {
                 RowState { read: s.read.max(last), ..s }.joined(last, commands)
             }
             RowChangeKind::Joined(last, commands, false) => s.joined(last, commands),
-            // All is unread again; of commands they still have to take those that they had not.
+            // All messages become unread again. Commands that the user had not acknowledged stay pending.
             RowChangeKind::Readmitted => s.joined(SeqRange::default(), s.commands),
-            // Even of somebody who had none a row may stay that says so.
+            // The server may write an ended row even for a user who had no row.
             RowChangeKind::Ended => RowState { live: Maybe::NO, exists: Maybe { yes: true, no: s.exists.no }, ..s },
             RowChangeKind::Moved(CursorMove::Clear, last) => {
                 s.with_read_cursor(last, RowState { read: s.read.max(last), ..s })
@@ -212,14 +231,18 @@ pub fn may_have_ended(changes: &[RowChange], at: u64) -> bool {
     changes.iter().any(|t| matches!(t.kind, RowChangeKind::Ended) && t.op.started <= at)
 }
 
-/// What a change counts from: its answer, for whoever allows time for the rows to follow, or the moment when they certainly have.
+/// Selects the moment from which a change to a membership row counts as complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
+    /// The API response. Use this if the caller itself allows time for the rows to be updated.
     Response,
+    /// The time by which the rows have certainly been updated.
     RowsUpdated,
 }
 
-/// The row after all that may have changed it by `to`; what is not over when `from` comes may be or not.
+/// Returns the possible states of a row after all changes that started by `to`.
+///
+/// A change that has not completed before `from` may or may not be applied.
 pub fn fold(initial: RowState, changes: &[RowChange], completion: Completion, from: u64, to: u64) -> RowState {
     let mut s = initial;
     for (i, t) in changes.iter().enumerate().filter(|(_, t)| t.op.started <= to) {
@@ -234,7 +257,7 @@ pub fn fold(initial: RowState, changes: &[RowChange], completion: Completion, fr
             s = after;
             continue;
         }
-        // Of those that overlap any may be the last: all outcomes stay possible.
+        // Any of the concurrent changes may have been applied last, so keep all outcomes.
         s = s.hull(after);
         for o in others {
             s = s.hull(o.apply(s));

@@ -1,3 +1,5 @@
+//! Tests for the possible values of a register and for three-valued logic.
+
 use super::*;
 
 fn op(started: u64, ended: u64, certain: bool) -> Op {
@@ -19,10 +21,10 @@ fn flag_values_follow_from_changes() {
     ] {
         assert_eq!(register::possible_flag(&all, from, to), expected, "{from}..{to}");
     }
-    // Two that overlap: either may be the last one.
+    // Either of two concurrent changes may be applied last.
     let both = [change(op(10, 30, true), true), change(op(20, 40, true), false)];
     assert_eq!(register::possible_flag(&both, 50, 60), Maybe::ANY);
-    // What a crash cut off comes before what was done after it.
+    // A change that a crash interrupted is ordered before the changes made after the crash.
     let interrupted = [change(op(10, 20, false), true), change(op(30, 40, true), false)];
     assert_eq!(register::possible_flag(&interrupted, 50, 60), Maybe::NO);
 }

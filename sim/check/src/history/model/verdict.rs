@@ -1,4 +1,5 @@
-//! Reasons that a SEND may be given (semantics 4.4, 4.6), over the span in which it was judged.
+//! Computes the reason codes that the server may return for a SEND (semantics 4.4, 4.6), given the time range in which
+//! it was authorized.
 
 use super::{Maybe, Model};
 use crate::history::{BACKEND, History, IntentIx, SendDefect};
@@ -7,15 +8,17 @@ use wukong_api::ids::{ChannelKey, channel_type as t};
 use wukong_api::store::lists::ListKind;
 use wukong_proto::ReasonCode;
 
-/// Reasons in the order of the checks, as far as they may be reached.
+/// The reason codes that a SEND may receive, collected by evaluating the server's checks in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PossibleReasons {
+    /// The possible reason codes. Includes `SUCCESS` if the SEND may be accepted.
     pub reasons: BTreeSet<ReasonCode>,
+    /// Whether an earlier check certainly decided the outcome, so that later checks are unreachable.
     decided: bool,
 }
 
 impl PossibleReasons {
-    /// A check that refuses when `fails` holds.
+    /// Adds a check that rejects the SEND with `reason` if `fails` is true.
     fn check(&mut self, fails: Maybe, reason: ReasonCode) {
         if !self.decided && fails.yes {
             self.reasons.insert(reason);
@@ -23,7 +26,7 @@ impl PossibleReasons {
         self.decided |= !fails.no;
     }
 
-    /// A rule under which what follows is not asked.
+    /// Adds a rule that accepts the SEND and skips the remaining checks if `holds` is true.
     fn pass(&mut self, holds: Maybe) {
         if !self.decided && holds.yes {
             self.reasons.insert(ReasonCode::SUCCESS);
@@ -31,20 +34,21 @@ impl PossibleReasons {
         self.decided |= !holds.no;
     }
 
+    /// Returns whether `reason` is one of the possible reason codes.
     #[must_use]
     pub fn allows(&self, reason: ReasonCode) -> bool {
         self.reasons.contains(&reason)
     }
 }
 
-/// Whether a uid is a visitor's.
+/// Returns whether `uid` belongs to a visitor, which is marked by the suffix `___vstr`.
 #[must_use]
 pub fn is_visitor(uid: &str) -> bool {
     uid.ends_with("___vstr")
 }
 
 impl Model {
-    /// What an intent of a channel may have been told when it was judged between `from` and `to`.
+    /// Returns the reason codes that `intent` may receive if the server authorized it between `from` and `to`.
     #[must_use]
     pub fn possible_reasons(&self, h: &History, intent: IntentIx, from: u64, to: u64) -> PossibleReasons {
         let i = &h.intents[intent as usize];
@@ -76,7 +80,7 @@ impl Model {
             v.check(self.flag(key, |f| f.ban, from, to), ReasonCode::BAN);
             v.check(self.flag(key, |f| f.disband, from, to), ReasonCode::DISBAND);
         }
-        // Who was named by the back end itself is asked nothing more.
+        // A backend send without `check_permissions` skips the remaining checks.
         v.pass(Maybe::from_bool(unchecked));
         v.pass(self.is_system(uid, from, to));
         if key.kind != t::PERSON {

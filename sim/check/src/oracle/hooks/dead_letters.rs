@@ -1,5 +1,7 @@
-//! DEAD-LETTER: a dead letter is earned, by five failures alone while the receiver took other things or by its age, and stays until the
-//! operator takes it away. That nothing is given up without one is seen by the oracle of each feed.
+//! Checks DEAD-LETTER: every dead letter is justified, and it remains until the operator retries or drops it.
+//!
+//! A dead letter is justified if its item exceeded the max retry age, or failed five times in single-item calls while
+//! the receiver accepted other items. The oracle of each feed checks that no item is abandoned without a dead letter.
 
 use super::{Fact, FactOutcome, fact_outcomes, task_facts};
 use crate::history::hooks::{DeadLetterRecord, HookExchange};
@@ -22,7 +24,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             return violation(
                 INVARIANT,
                 end,
-                format!("{id} is {}: {record:?}", if remains { "still there" } else { "gone" }),
+                format!(
+                    "dead letter {id} {}: {record:?}",
+                    if remains { "remains after its removal" } else { "disappeared" }
+                ),
             );
         }
     }
@@ -36,7 +41,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if let Some((fact, _)) =
             outcomes.iter().find(|(fact, outcome)| matches!(fact, Fact::Stored(_)) && is_overdue(h, feed, outcome))
         {
-            return violation(INVARIANT, end, format!("{fact:?} is still tried when it has earned its dead letter"));
+            return violation(INVARIANT, end, format!("{fact:?} is still retried but should be a dead letter"));
         }
         let is_accepted = |exchange: &&HookExchange| matches!(exchange.result, Some((_, HookResult::Accepted)));
         let accepted_calls: Vec<&HookExchange> = h.hooks.calls_of(feed).filter(is_accepted).collect();
@@ -51,17 +56,17 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 DeadLetterCause::MaxRetryAge => {
                     exceeds_max_retry_age(h, feed, record, earliest_pending_time(h, &first_read_at, *fact))
                 }
-                // No row is damaged here, and one that cannot be read for a while is not.
+                // These runs inject no corruption, and a temporary read error must not count as corruption.
                 DeadLetterCause::Unreadable => false,
             };
-            // Which generation of a deleted channel is meant nobody outside knows.
+            // If a channel was deleted, the task's generation is unknown, so one justified fact is enough.
             if let Some(fact) = facts.iter().find(|f| !is_justified(f))
                 && !(h.has_deletes && facts.iter().any(is_justified))
             {
                 return violation(
                     INVARIANT,
                     record.created_by,
-                    format!("{fact:?} has not earned {id}: {:?}", record.dead_letter),
+                    format!("dead letter {id} is not justified for {fact:?}: {:?}", record.dead_letter),
                 );
             }
         }
@@ -69,7 +74,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(h.hooks.dead_letters.len() as u64)
 }
 
-/// Failures alone until `born`, each with an acceptance of its own before it, in the same process.
+/// Counts the single-item calls for a fact that failed up to `created_by`.
+///
+/// A failure counts only if the receiver accepted another call from the same process since the previous counted
+/// failure.
 fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], created_by: u64) -> usize {
     let failed = |exchange: &&&HookExchange| matches!(exchange.timely_result(), None | Some(HookResult::Failed(_)));
     let single_item_calls: Vec<_> = outcome
@@ -80,7 +88,7 @@ fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], c
         .collect();
     let (mut failures, mut since) = (0, 0);
     for (i, exchange) in single_item_calls.iter().enumerate() {
-        // A shard may notice late that the time is over.
+        // A shard may notice a timeout late, at any time up to the next call.
         let noticed = if exchange.timely_result().is_some() {
             exchange.finished_at()
         } else {
@@ -95,7 +103,10 @@ fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], c
     failures
 }
 
-/// Poison of one leader failed alone more often than it may, each time behind a call of that shard that succeeded.
+/// Returns whether a poison item should have become a dead letter but did not.
+///
+/// This is the case if the item failed in too many single-item calls from one leader, each after a successful call from
+/// the same shard.
 fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
     let Some(first) = outcome.calls.first().filter(|_| outcome.poison && outcome.dead_letters.is_empty()) else {
         return false;
@@ -123,7 +134,7 @@ fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
     failures.count() > usize::from(HOOK_POISON_FAILURES_MAX)
 }
 
-/// It was not owed before this.
+/// Returns a lower bound on the time at which `fact` became pending.
 fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> u64 {
     match fact {
         Fact::Stored(id) | Fact::Offline(id, _) => {
@@ -140,8 +151,11 @@ fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> 
     }
 }
 
+/// Returns whether the task may have reached the max retry age, and the feed had a failed call, before the dead letter
+/// was created.
 fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pending_since: u64) -> bool {
-    // Over a restart only the calendar says how old something is.
+    // Across a restart the server measures age by the wall clock. After a clock jump, allow any age up to the length of
+    // the run.
     let has_clock_jump = h.faults.iter().any(|(kind, ..)| *kind == FaultKind::ClockJump);
     let age = if has_clock_jump { record.created_by } else { record.created_by.saturating_sub(pending_since) };
     age >= feed.max_retry_age.0 / 100 * 99

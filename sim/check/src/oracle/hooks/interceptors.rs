@@ -1,6 +1,9 @@
-//! INV-52: a message exists only with the verdicts that were given for that very message, and with the payload that they left. Without a
-//! verdict the policy decides, within the time that checkers have; a checker is passed over only while its circuit breaker may be open.
-//! Order and resends are judged as ever (`send_order`, `send_refusals`, `idempotent_acks`).
+//! Checks INV-52: a message is stored or delivered only if its interceptors allowed that same message, and it has the
+//! payload that they produced.
+//!
+//! If an interceptor gives no verdict within the time budget, its failure policy applies. An interceptor may be skipped
+//! only if its circuit breaker may be open or the budget is used up. The `send_order`, `send_refusals` and
+//! `idempotent_acks` oracles check order and resends, as they do without interceptors.
 
 use crate::clock::MS;
 use crate::history::fault_windows::FaultWindows;
@@ -19,19 +22,23 @@ use wukong_api::limits::{BREAKER_COOLDOWN, BREAKER_FAILURES, INTERCEPT_TIMEOUT, 
 use wukong_proto::{ReasonCode, Text};
 
 const INVARIANT: &str = "INV-52";
+/// Total time that all interceptors have for one message.
 const TIME_BUDGET: u64 = INTERCEPT_TIMEOUT.as_nanos() as u64;
+/// Time for which an open circuit breaker blocks calls before it allows a probe.
 const COOLDOWN: u64 = BREAKER_COOLDOWN.as_nanos() as u64;
-/// A shard that nothing holds up notices a deadline within this.
+/// A shard that is not delayed by a fault notices an expired deadline within this time.
 const TIMER_SLACK: u64 = 100 * MS;
 
-/// The calls to checkers. Other oracles ask here what a checker explains.
+/// An index of all interceptor calls in a run.
+///
+/// Other oracles use it to find out whether an interceptor explains a rejection or a delay.
 pub struct InterceptorCalls<'a> {
     h: &'a History,
     by_sender: BTreeMap<&'a Text, Vec<&'a HookExchange>>,
     by_message: BTreeMap<i64, Vec<&'a HookExchange>>,
-    /// By checker, process and shard.
+    /// Calls by circuit breaker. There is one breaker per interceptor, process and shard.
     by_breaker: BTreeMap<(Receiver, u64, u8), Vec<&'a HookExchange>>,
-    /// When a breaker of a checker may have kept messages from it.
+    /// Periods in which a circuit breaker may have been open, as `(interceptor, from, to)`.
     breaker_open_spans: Vec<(Receiver, u64, u64)>,
 }
 
@@ -56,19 +63,21 @@ impl<'a> InterceptorCalls<'a> {
         self.by_sender.get(&self.h.users[self.h.intents[intent as usize].from as usize]).into_iter().flatten()
     }
 
-    /// Calls about a message, until `to`.
+    /// Returns the calls for a message that were made up to `to`.
     fn calls_for_message(&self, intent: IntentIx, to: u64) -> impl Iterator<Item = &&'a HookExchange> {
         self.calls_for_sender(intent).filter(move |exchange| {
             exchange.at <= to && exchange.send_check().and_then(|c| tag(&c.payload)) == Some(intent)
         })
     }
 
+    /// Returns the interceptors that apply to the channel type of a message.
     fn interceptors(&self, intent: IntentIx) -> impl Iterator<Item = &'a Interceptor> {
         let kind = self.h.intents[intent as usize].channel.map(|c| self.h.channels[c as usize].key.kind);
         self.h.hooks.interceptors.iter().filter(move |c| Some(c.exclude_type) != kind)
     }
 
-    /// Its breaker may have been open, or those before it may have used up the time.
+    /// Returns whether the server may have skipped `interceptor` between `from` and `to`, because its breaker was open
+    /// or earlier interceptors used up the time budget.
     fn may_skip(&self, interceptor: &Interceptor, from: u64, to: u64) -> bool {
         let breaker_open = self
             .breaker_open_spans
@@ -77,13 +86,16 @@ impl<'a> InterceptorCalls<'a> {
         breaker_open || to.saturating_sub(from) >= TIME_BUDGET / 1000 * 999
     }
 
-    /// A checker gave this reason for this message.
+    /// Returns whether an interceptor, called up to `to`, denied the message with `reason`.
     pub fn was_denied(&self, intent: IntentIx, reason: ReasonCode, to: u64) -> bool {
         self.calls_for_message(intent, to)
             .any(|exchange| exchange.result.as_ref().is_some_and(|(_, a)| *a == HookResult::Denied(reason)))
     }
 
-    /// A checker without whose verdict nothing passes may have given none; or the message waited too long for its turn among its sender's.
+    /// Returns whether the message may have failed because a required verdict was missing.
+    ///
+    /// This happens if a fail-closed interceptor gave no verdict, or if the message waited too long behind other
+    /// messages from the same sender.
     pub fn may_lack_verdict(&self, intent: IntentIx, from: u64, to: u64) -> bool {
         let ahead = self
             .calls_for_sender(intent)
@@ -97,7 +109,8 @@ impl<'a> InterceptorCalls<'a> {
             })
     }
 
-    /// Until when calls that were made before `to` may have held back the sender of a message.
+    /// Returns the time until which calls made up to `to` may have delayed the message's sender, or 0 if there were
+    /// none.
     pub fn delayed_until(&self, intent: IntentIx, to: u64) -> u64 {
         self.calls_for_sender(intent)
             .filter(|exchange| exchange.at <= to)
@@ -106,7 +119,10 @@ impl<'a> InterceptorCalls<'a> {
             .unwrap_or(0)
     }
 
-    /// A cluster checks a SEND each time that it is repeated (semantics 4.4.7): one of these rounds has to explain the message.
+    /// Checks that the interceptor calls explain a message that was stored or delivered.
+    ///
+    /// A cluster calls the interceptors again each time it retries a SEND (semantics 4.4.7), so it is enough that one
+    /// attempt explains the message.
     fn check_passed(&self, id: i64, passed: &PassedMessage, from: u64, intercepted: Maybe) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
         if self.h.is_cluster()
@@ -119,7 +135,8 @@ impl<'a> InterceptorCalls<'a> {
         self.check_chain(calls, passed, from, intercepted)
     }
 
-    /// Follows a message that exists through its checkers.
+    /// Checks that `calls` visit the message's interceptors in order, and that their verdicts produce its final
+    /// payload.
     fn check_chain(
         &self,
         calls: &[&HookExchange],
@@ -139,10 +156,10 @@ impl<'a> InterceptorCalls<'a> {
                 if interceptor.fail_open && self.may_skip(interceptor, from, passed.at) {
                     continue;
                 }
-                return Err(format!("checker {} was not asked", interceptor.to));
+                return Err(format!("interceptor {} was not called", interceptor.to));
             };
             if !payloads.contains(&check.payload) || exchange.finished_at() > passed.at {
-                return Err(format!("checker {} was shown another payload, or not waited for", interceptor.to));
+                return Err(format!("interceptor {} got the wrong payload or was not awaited", interceptor.to));
             }
             payloads.clear();
             if let Some((_, HookResult::Allowed(changed))) = &exchange.result {
@@ -151,14 +168,16 @@ impl<'a> InterceptorCalls<'a> {
             payloads.extend((interceptor.fail_open && !exchange.succeeded()).then(|| check.payload.clone()));
         }
         if let Some(exchange) = remaining.next() {
-            return Err(format!("{:?} was not to be asked, or not again", exchange.call.to));
+            return Err(format!("there was an unexpected extra call to {:?}", exchange.call.to));
         }
-        payloads.contains(&passed.payload).then_some(()).ok_or_else(|| format!("its verdicts allow {payloads:?}"))
+        payloads.contains(&passed.payload).then_some(()).ok_or_else(|| format!("verdicts allow only {payloads:?}"))
     }
 }
 
-/// What may have been one round of the checks of a message: calls of one process, in their order, at most one to a checker. Rounds overlap
-/// when a SEND is repeated while a checker has not answered.
+/// Returns every subsequence of `calls` that could belong to one attempt: calls from one process, with at most one call
+/// per interceptor.
+///
+/// Attempts overlap if a SEND is retried while an interceptor call is still pending.
 fn possible_attempts<'a>(calls: &[&'a HookExchange]) -> Vec<Vec<&'a HookExchange>> {
     let mut attempts = vec![Vec::<&HookExchange>::new()];
     for exchange in calls {
@@ -170,7 +189,10 @@ fn possible_attempts<'a>(calls: &[&'a HookExchange]) -> Vec<Vec<&'a HookExchange
     attempts
 }
 
-/// After enough failures in a row: for a pause behind each further one, and while a trial is under way; never behind a verdict.
+/// Returns the periods in which the circuit breaker that guards `calls` may have been open.
+///
+/// After `BREAKER_FAILURES` consecutive failures, the breaker may be open during each probe and for a cooldown after
+/// each further failure. A verdict closes it.
 fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Vec<(Receiver, u64, u64)> {
     let mut by_end = calls.to_vec();
     by_end.sort_by_key(|exchange| exchange.finished_at());
@@ -185,7 +207,8 @@ fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
             ));
         }
         if exchange.succeeded() && failures >= usize::from(BREAKER_FAILURES) {
-            // Another sender's verdict can end the row of failures before the trial of the one who is kept away has ended.
+            // A verdict for another sender can end the series of failures while the probe of a blocked sender is still
+            // in flight.
             let opened = by_end[n - failures + usize::from(BREAKER_FAILURES) - 1].finished_at();
             let probes = by_end[n + 1..].iter().filter(|probe| (opened..exchange.finished_at()).contains(&probe.at));
             spans.extend(probes.map(|probe| (exchange.call.to, probe.at, exchange.finished_at())));
@@ -197,8 +220,10 @@ fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
     spans
 }
 
-/// A checker that has let enough calls run out, and answers nothing, is asked once in a pause. Calls about one sender
-/// do that for this sender alone.
+/// Checks that the circuit breaker opens: after `BREAKER_FAILURES` timeouts without any response, the interceptor is
+/// called at most once per cooldown.
+///
+/// If all timeouts are for one sender, the breaker needs to open only for that sender.
 fn check_breaker_opens(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Result<(), Violation> {
     let (mut last_result_at, mut timed_out) = (0, Vec::<(&HookExchange, u64)>::new());
     for exchange in calls {
@@ -214,7 +239,7 @@ fn check_breaker_opens(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
             return violation(
                 INVARIANT,
                 exchange.at,
-                format!("{:?} has not answered since {last_result_at}, and is asked as ever", exchange.call.to),
+                format!("breaker did not open for {:?}; last response at {last_result_at} ns", exchange.call.to),
             );
         }
         if let Some((at, _)) = &exchange.result {
@@ -234,7 +259,9 @@ fn sender(exchange: &HookExchange) -> Option<&Text> {
     exchange.send_check().map(|check| &check.from_uid)
 }
 
-/// A call says who sends what where, and has no more time than it may.
+/// Returns whether a call has the correct sender, channel and `client_msg_no`, and a timeout within the time budget.
+///
+/// Returns `None` if the call matches no known message or interceptor.
 fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Option<bool> {
     let (check, call_timeout) = (exchange.send_check()?, exchange.call.timeout.as_nanos() as u64);
     let i = h.intents.get(tag(&check.payload)? as usize)?;
@@ -266,7 +293,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(
                 INVARIANT,
                 exchange.at,
-                format!("not what was sent, or beyond its time: {:?}", exchange.call),
+                format!("interceptor call has wrong fields or exceeds the time budget: {:?}", exchange.call),
             );
         }
     }
@@ -283,7 +310,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(
                 INVARIANT,
                 passed.at,
-                format!("message {} exists (id {id}, {payload_prefix:?}), and {reason}", passed.intent),
+                format!("message {} (id {id}, {payload_prefix:?}) was accepted, but {reason}", passed.intent),
             );
         }
     }

@@ -1,4 +1,8 @@
-//! What receivers are told and checkers are asked. Here is what the oracles of all feeds share: the fate of each thing that was owed.
+//! Oracles for hooks: the notifications that receivers get (INV-22, INV-23, ONLINE-STATUS, STREAM-END, DEAD-LETTER) and
+//! the calls to interceptors (INV-52).
+//!
+//! This file has the code that the feed oracles share. It splits hook calls and dead letters into facts and tracks the
+//! outcome of each fact. It also checks that an accepted fact is not delivered again without cause.
 
 pub mod dead_letters;
 pub mod interceptors;
@@ -21,19 +25,23 @@ use wukong_api::ids::FeedKind;
 use wukong_api::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
 use wukong_proto::Text;
 
-/// The least that a receiver can be told.
+/// The smallest unit of information that a receiver is notified of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fact<'a> {
-    /// By the id of the message.
+    /// A message was stored. Holds the message id.
     Stored(i64),
+    /// A recipient was offline for a message. Holds the message id and the recipient's uid.
     Offline(i64, &'a Text),
-    /// A connection came, or went.
+    /// A connection went online (`true`) or offline (`false`).
     Status(ConnIx, bool),
-    /// By `client_msg_no` and event key.
+    /// A lane of a stream ended. Holds the message's `client_msg_no` and the event key.
     StreamEnded(&'a Text, &'a Text),
 }
 
-/// Of thousands of members who never connect some stand for all.
+/// Returns whether the oracles track `uid`.
+///
+/// Large groups have thousands of members who never connect. Only a fixed sample of them is tracked, in addition to all
+/// simulated users.
 fn is_sampled(h: &History, uid: &Text) -> bool {
     Rng::fork(0, uid, 0).chance(10) || h.users.contains(uid)
 }
@@ -51,7 +59,7 @@ fn item_facts<'a>(h: &History, item: &'a HookItem) -> Vec<Fact<'a>> {
     }
 }
 
-/// The channel or the user that an item is about.
+/// Returns the channel id or uid that determines the slot of an item.
 fn key_of(item: &HookItem) -> &Text {
     match item {
         HookItem::Stored { channel, .. } | HookItem::Offline { channel, .. } => &channel.id,
@@ -60,7 +68,7 @@ fn key_of(item: &HookItem) -> &Text {
     }
 }
 
-/// Of a channel that was deleted, those of any generation.
+/// Returns the facts that a hook task covers. For a deleted channel, returns the facts of all its generations.
 fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>> {
     match &task.subject {
         TaskSubject::Log { channel, offline, .. } => {
@@ -87,20 +95,24 @@ fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>>
     }
 }
 
-/// What became of a fact at one feed.
+/// The delivery history of one fact in one feed.
 #[derive(Default)]
 struct FactOutcome<'a> {
+    /// Calls that included the fact, in order.
     calls: Vec<&'a HookExchange>,
-    /// Whose leader tells it.
+    /// Slot whose leader delivers the fact.
     slot: u16,
-    /// The number of the item, among all of the feed, by which it was first accepted; and when.
+    /// The first acceptance of the fact, as `(index among all items of the feed, time)`. `None` if it was never
+    /// accepted.
     accepted: Option<(usize, u64)>,
+    /// Whether the fact was in a poison item, which the simulated receiver rejects on purpose.
     poison: bool,
+    /// Dead letters that cover the fact.
     dead_letters: Vec<&'a DeadLetterRecord>,
 }
 
 impl FactOutcome<'_> {
-    /// The receiver has it, or it is a dead letter that nobody has surely retried.
+    /// Returns whether the receiver accepted the fact, or the fact is in a dead letter without a confirmed retry.
     fn is_complete(&self) -> bool {
         self.accepted.is_some() || self.dead_letters.iter().any(|record| record.retried.is_none() || !record.done)
     }
@@ -108,6 +120,7 @@ impl FactOutcome<'_> {
 
 type FactOutcomes<'a> = BTreeMap<Fact<'a>, FactOutcome<'a>>;
 
+/// Returns the outcome of every fact that appears in a call or a dead letter of `feed`.
 fn fact_outcomes<'a>(h: &'a History, logs: &Logs, feed: &'a Feed) -> FactOutcomes<'a> {
     let mut all = FactOutcomes::new();
     let items = h
@@ -131,21 +144,22 @@ fn fact_outcomes<'a>(h: &'a History, logs: &Logs, feed: &'a Feed) -> FactOutcome
     all
 }
 
-/// None in a run that was stopped before its dead letters were known.
+/// Returns the feeds of one kind. Returns nothing if the run stopped before the final listing of dead letters.
 fn feeds(h: &History, kind: FeedKind) -> impl Iterator<Item = &Feed> {
     h.hooks.feeds.iter().filter(move |f| f.kind == kind && h.hooks.final_listing_at.is_some())
 }
 
-/// Whether the switches of a feed leave it this channel.
+/// Returns whether the feed's filters (excluded channel type, commands) let the messages of `channel` through.
 fn includes_channel(h: &History, feed: &Feed, channel: ChannelIx) -> bool {
     let c = &h.channels[channel as usize];
     c.key.kind != feed.exclude_type && (feed.commands || c.origin.is_none())
 }
 
-/// When what was in memory only was lost.
+/// The moments at which the server lost in-memory state.
 struct StateLosses {
     fault_windows: FaultWindows,
-    /// Ends of processes and changes of leader; of a graceful stop that left nothing to do, also when it began.
+    /// Process exits and leader changes, as `(time, start of the shutdown)`. The start is set only for a graceful
+    /// shutdown that drained all its work.
     all: Vec<(u64, Option<u64>)>,
 }
 
@@ -164,14 +178,19 @@ impl StateLosses {
         Self { fault_windows: FaultWindows::new(h), all }
     }
 
-    /// How many of them may have taken what began at `from`, was known at `known`, and takes `within` to be made durable.
+    /// Counts the state losses that may have discarded an update before it was durable.
+    ///
+    /// The operation started at `from`, the server knew its result at `known_at`, and persisting the result takes up to
+    /// `within`.
     fn count(&self, from: u64, known_at: u64, within: u64) -> usize {
         let span = from..=self.fault_windows.deadline(known_at, within);
         self.all.iter().filter(|(at, stop)| span.contains(at) && stop.is_none_or(|started| started <= known_at)).count()
     }
 
-    /// What was accepted comes again only if the shard did not hear of that in time, could not record it, or the operator asked for it.
-    /// `owed`: how often it may have become owed.
+    /// Checks that an accepted fact is not delivered again without cause.
+    ///
+    /// A duplicate is allowed if the shard did not get the result in time, if the shard lost the result before it was
+    /// durable, or if the operator retried a dead letter. `enqueue_count` is how often the fact may have been enqueued.
     fn check_no_duplicates(
         &self,
         h: &History,
@@ -193,7 +212,7 @@ impl StateLosses {
                 return violation(
                     invariant,
                     exchange.at,
-                    format!("{:?} is told {fact:?} again, accepted at {recorded:?}", exchange.call.to),
+                    format!("{:?} got a duplicate of {fact:?}, accepted at {recorded:?} ns", exchange.call.to),
                 );
             }
             let Some(last) = calls.peek().and(outcome.calls.last()) else { break };

@@ -1,4 +1,5 @@
-//! INV-22: recipients who surely were not online for a message are named, once, and nobody who surely was, or whom it is not for.
+//! Checks INV-22: every recipient who was certainly offline for a message is reported once to each offline feed. A user
+//! who was certainly online, or who is not a recipient, is never reported.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_channel, is_sampled};
 use crate::clock::SEC;
@@ -18,12 +19,14 @@ use wukong_api::store::Record;
 use wukong_proto::Text;
 
 const INVARIANT: &str = "INV-22";
-/// A message is handed on within this, where machines are brisk.
+/// Maximum time to distribute a message in a run at normal speed.
 const DISTRIBUTE_TIMEOUT: u64 = 5 * SEC;
 
+/// The data needed to check one offline feed.
 struct OfflineOracle<'a> {
     h: &'a History,
     feed: &'a Feed,
+    /// Uids that the feed is restricted to. `None` if it reports all users.
     bots: Option<Vec<Text>>,
     outcomes: FactOutcomes<'a>,
     losses: StateLosses,
@@ -43,7 +46,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// The users, and some of the members who never connect.
+/// Returns the uids to check: all simulated users, and a sample of the members who never connect.
 fn sampled_uids(h: &History) -> BTreeSet<&Text> {
     let listed = h.calls.iter().flat_map(|call| match &call.request {
         ApiRequest::ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. } => &uids[..],
@@ -52,14 +55,16 @@ fn sampled_uids(h: &History) -> BTreeSet<&Text> {
     listed.filter(|uid| is_sampled(h, uid)).chain(&h.users).collect()
 }
 
-/// Its channel, if others may be named for the message in another item. A full list may have had the sender on it.
+/// Returns the item's channel if its recipient list is full, so that the list may continue in another item.
+///
+/// A list with one free place also counts as full, because the sender may have been removed from it.
 fn channel_if_list_full(item: &HookItem) -> Option<&ChannelKey> {
     let HookItem::Offline { channel, to, .. } = item else { return None };
     (to.len() + 1 >= OFFLINE_RECIPIENTS_MAX).then_some(channel)
 }
 
 impl OfflineOracle<'_> {
-    /// Whether somebody is to be named for a message that was handed on before `to`.
+    /// Returns whether `uid` must be reported as offline for a message that was distributed before `to`.
     fn should_be_reported(&self, intent: IntentIx, uid: &Text, to: u64) -> Maybe {
         let (h, from) = (self.h, self.first_read_at[intent as usize]);
         let i = &h.intents[intent as usize];
@@ -93,6 +98,7 @@ impl OfflineOracle<'_> {
         self.h.intent_of(tag(&record.payload)?, channel)
     }
 
+    /// Checks that every reported user may have been an offline recipient, and is not reported twice without cause.
     fn check_no_false_reports(&self) -> Result<u64, Violation> {
         let (h, mut seen) = (self.h, BTreeSet::new());
         let large_channels: BTreeSet<_> = h
@@ -105,13 +111,17 @@ impl OfflineOracle<'_> {
             h.hooks.calls_of(self.feed).flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item)))
         {
             let HookItem::Offline { channel, record, to } = item else {
-                return violation(INVARIANT, exchange.at, format!("of another kind: {item:?}"));
+                return violation(
+                    INVARIANT,
+                    exchange.at,
+                    format!("offline feed got an item of another kind: {item:?}"),
+                );
             };
             let intent = self.intent(h.channel_by_id.get(&channel.id).copied(), record);
             let Some(intent) = intent.filter(|_| !to.is_empty()) else {
-                return violation(INVARIANT, exchange.at, format!("nobody sent it, or nobody is named: {item:?}"));
+                return violation(INVARIANT, exchange.at, format!("unknown message or empty recipient list: {item:?}"));
             };
-            // A leader that was replaced hands on what is not stored by what it knows.
+            // A deposed leader distributes `no_persist` messages based on its stale state.
             let replaced = record.seq == 0
                 && !is_slot_leader(h, h.slot(&channel.id), exchange.node(), self.first_read_at[intent as usize]);
             for uid in to.iter().map(|offline| &offline.uid) {
@@ -121,10 +131,12 @@ impl OfflineOracle<'_> {
                     || !record.is_visible_to(uid)
                     || !replaced && self.should_be_reported(intent, uid, exchange.at).is_impossible()
                 {
-                    let message = format!("{uid} is named for {} seq {} (message {intent})", channel.id, record.seq);
-                    return violation(INVARIANT, exchange.at, format!("{message}, and was online or is no recipient"));
+                    let message =
+                        format!("{uid} was reported offline for {} seq {} (message {intent})", channel.id, record.seq);
+                    return violation(INVARIANT, exchange.at, format!("{message}, but was online or not a recipient"));
                 }
-                // Of several lists for one message some may be recorded when it is handed on again.
+                // If a message needs several lists, some may already be recorded when it is redelivered after a state
+                // loss.
                 let from = self.first_read_at[intent as usize];
                 let repeats = if large_channels.contains(channel) { self.losses.count(from, u64::MAX, 0) } else { 0 };
                 self.losses.check_no_duplicates(h, INVARIANT, fact, outcome, 1 + repeats)?;
@@ -133,13 +145,15 @@ impl OfflineOracle<'_> {
         Ok(seen.len() as u64)
     }
 
+    /// Checks that every recipient who was certainly offline was reported or is in a dead letter.
     fn check_no_missing_reports(&self, logs: &Logs) -> Result<u64, Violation> {
         let h = self.h;
         let stored = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
         let stored = stored.filter_map(|(channel, r)| {
             Some((h.hooks.passed.get(&r.message_id)?.at, self.intent(Some(channel), r)?, r.message_id, Some(r)))
         });
-        // What is not stored goes with its process. Else it is told, or counted.
+        // A report for a `no_persist` message is lost if the process ends. Without faults, the server must either
+        // deliver the report or count it as lost.
         let has_counted_losses = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
         let is_fault_free =
             |at: u64| h.fault_free && !self.losses.fault_windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
@@ -162,15 +176,19 @@ impl OfflineOracle<'_> {
             for uid in uids.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.outcomes.get(&Fact::Offline(id, uid)) {
                     Some(outcome) if outcome.is_complete() => false,
-                    // What is owed goes with a generation that is deleted.
+                    // Deleting a channel also deletes the pending hook tasks of that generation.
                     _ => {
                         !h.generation_by_message.contains_key(&id)
                             && self.should_be_reported(intent, uid, to).is_certain()
                     }
                 };
                 if missing {
-                    let message = format!("{uid} was not online for message {intent} (id {id}, seq {seq})");
-                    return violation(INVARIANT, at, format!("{message}, and receiver {} is not told", self.feed.to));
+                    let message = format!("{uid} was offline for message {intent} (id {id}, seq {seq})");
+                    return violation(
+                        INVARIANT,
+                        at,
+                        format!("{message}, but receiver {} was not notified", self.feed.to),
+                    );
                 }
             }
         }

@@ -1,5 +1,8 @@
-//! ONLINE-STATUS: the lines of a user are true, in order and counted right. Every online line gets its offline line, after a crash before the
-//! user's newer lines, so that in the end a receiver knows who is there.
+//! Checks ONLINE-STATUS (INV-31): the status lines of a user match real logins and disconnects, arrive in order, and
+//! have correct connection counts.
+//!
+//! Every online line is followed by its offline line. After a crash, the offline lines arrive before the user's newer
+//! lines. At the end of a run, a receiver therefore knows which users are online.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds};
 use crate::history::{ConnInfo, ConnIx, History, Violation};
@@ -31,14 +34,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
-/// Plays the lines as a receiver does that knows repetitions.
+/// Replays the accepted status lines like a receiver that ignores duplicates, and checks their order and counts.
 fn check_order(
     h: &History,
     feed: &Feed,
     outcomes: &FactOutcomes<'_>,
     presences: &BTreeMap<&Text, Vec<Presence>>,
 ) -> Result<u64, Violation> {
-    // From a dead letter on a receiver lacks lines, or has them out of order.
+    // Once a user has a dead letter, the receiver misses lines of that user or gets them out of order.
     let dead_letters = h.hooks.dead_letters.values().filter(|record| record.dead_letter.task.feed == feed.id());
     let uids_with_gaps: BTreeSet<&Text> = dead_letters
         .filter_map(|record| {
@@ -50,13 +53,13 @@ fn check_order(
     let accepted = h.hooks.calls_of(feed).filter(|exchange| exchange.accepted);
     for (exchange, item) in accepted.flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item))) {
         let fail = |detail: &str| violation(INVARIANT, exchange.at, format!("{detail}: {item:?}"));
-        let HookItem::Status { uid, line } = item else { return fail("of another kind") };
+        let HookItem::Status { uid, line } = item else { return fail("status feed got an item of another kind") };
         let (conn, all) = (line.conn.id.0 as usize, presences.get(uid).map_or(&[][..], Vec::as_slice));
         let Some(p) = all.iter().find(|p| p.conn as usize == conn && h.conns[conn].flag == line.device_flag) else {
-            return fail("no such login");
+            return fail("status line matches no login");
         };
         if !line.online && exchange.at < p.removed_between.0 && !p.may_have_dropped(exchange.at) {
-            return fail("it is still there");
+            return fail("offline line for a connection that is still open");
         }
         if 2 * all.len() >= STATUS_LINES_MAX {
             continue;
@@ -64,7 +67,7 @@ fn check_order(
         if is_slot_leader(h, h.slot(uid), exchange.node(), exchange.at) {
             last.insert(conn, (p, line.online));
         }
-        // What is reported anew looks like a repetition.
+        // Skip duplicates and users with gaps. After a registry drop, a new report also looks like a duplicate.
         if !seen.insert((conn, line.online))
             || uids_with_gaps.contains(uid)
             || all.iter().any(|p| p.may_have_dropped(exchange.at))
@@ -78,13 +81,13 @@ fn check_order(
             return fail(&format!("connections {online_conns:?} of an earlier process have no offline line yet"));
         }
         if !if line.online { online_conns.insert(conn) } else { online_conns.remove(&conn) } {
-            return fail("it was not online");
+            return fail("offline line without a preceding online line");
         }
         let flag_count = online_conns.iter().filter(|other| h.conns[**other].flag == line.device_flag).count();
         if (usize::from(line.device_online_count), usize::from(line.total_online_count))
             != (flag_count, online_conns.len())
         {
-            return fail(&format!("by the lines until now {online_conns:?} are online"));
+            return fail(&format!("wrong online counts; the lines so far leave {online_conns:?} online"));
         }
     }
     for (p, online) in last.into_values().filter(|(p, _)| !has_dead_letter(outcomes, p.conn)) {
@@ -93,31 +96,32 @@ fn check_order(
             return violation(
                 INVARIANT,
                 u64::MAX,
-                format!("the last line of {} says online: {online}", h.show_conn(p.conn)),
+                format!("last status line of {} is wrong: online={online}", h.show_conn(p.conn)),
             );
         }
     }
     Ok(seen.len() as u64)
 }
 
-/// One of its lines is a dead letter that was not retried.
+/// Returns whether a status line of `conn` is in a dead letter without a confirmed retry.
 fn has_dead_letter(outcomes: &FactOutcomes<'_>, conn: ConnIx) -> bool {
     let both = outcomes.range(Fact::Status(conn, false)..=Fact::Status(conn, true));
     both.flat_map(|(_, outcome)| &outcome.dead_letters).any(|record| record.retried.is_none() || !record.done)
 }
 
-/// There was time to tell what happened then.
+/// Returns whether the run lasted long enough to report an event that happened at `at`.
 fn had_time_to_report(h: &History, at: u64) -> bool {
     h.hooks.final_listing_at.is_some_and(|end| at.saturating_add(PROPAGATION_TIMEOUT) < end)
 }
 
+/// Checks that a connection has its online line and its offline line, where they are required.
 fn check_complete(
     h: &History,
     outcomes: &FactOutcomes<'_>,
     losses: &StateLosses,
     p: &Presence,
 ) -> Result<(), Violation> {
-    // A retry leaves out what is not true any more.
+    // The retry of a dead letter omits lines that are no longer true.
     let outdated = |online: bool| online && p.ended < u64::MAX || !p.possible_drops.is_empty();
     let is_reported = |online| {
         outcomes
@@ -125,14 +129,14 @@ fn check_complete(
             .is_some_and(|f| f.is_complete() || !f.dead_letters.is_empty() && outdated(online))
     };
     let record_delay = h.hooks.durable_within + STATUS_BATCH_DELAY.as_nanos() as u64;
-    // The manager is let in while the node starts, and may have gone before it leads.
+    // The manager can log in while the node is starting, and may disconnect before the node leads the slot.
     let manager = h.users[h.conns[p.conn as usize].user as usize] == *MANAGER_UID;
     let left_during_startup = |at| {
         manager
             && p.removed_between.0 <= losses.fault_windows.deadline(at, 0)
             && at < losses.fault_windows.deadline(at, 0)
     };
-    // A line that went with its leader is made anew by the roll call, if the connection is still there.
+    // A line can be lost with its leader. The presence resync recreates it if the connection is still open.
     let line_survives = |at| {
         (h.is_cluster() && p.ended == u64::MAX)
             || (losses.count(p.opened, at, record_delay) == 0 && !h.cluster.unstable.overlaps(p.opened, at))

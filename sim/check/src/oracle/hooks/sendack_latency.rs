@@ -1,4 +1,5 @@
-//! INV-52 in time: no receiver delays a SENDACK, and a checker only those of the sender about whom it is asked.
+//! Checks the timing part of INV-52: a hook receiver never delays a SENDACK, and an interceptor call delays only the
+//! SENDACKs of the same sender.
 
 use super::interceptors::InterceptorCalls;
 use crate::clock::SEC;
@@ -8,7 +9,8 @@ use crate::oracle::{Logs, conn_lifetimes, observed_sends, violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
 
-/// Brisk machines answer a SEND within this. The longer timeouts of drawn feeds and checkers are above it.
+/// Maximum SENDACK latency in a run at normal speed. The longer timeouts of generated feeds and interceptors exceed it,
+/// so waiting for one of them is detected.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -30,7 +32,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             && fault_windows.deadline(from.max(interceptor_calls.delayed_until(send.intent, send.to)), ACK_TIMEOUT)
                 < send.to
         {
-            let message = format!("message {} on {} waited since {from} for others", send.intent, h.show_conn(conn));
+            let message =
+                format!("message {} on {}: late SENDACK, pending since {from} ns", send.intent, h.show_conn(conn));
             return violation("INV-52", send.to, message);
         }
     }

@@ -1,5 +1,7 @@
-//! INV-23: every stored message is accepted by each receiver of such messages, once and in the order of its channel, or is a dead letter.
-//! That it is committed and unchanged is judged when the call is made (`hooks/receiver.rs`).
+//! Checks INV-23: each feed of stored messages delivers every message once and in channel order, or turns it into a
+//! dead letter.
+//!
+//! `sim/src/world/hooks/receiver.rs` checks at the time of each call that the message is committed and unchanged.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_channel};
 use crate::clock::SEC;
@@ -10,7 +12,7 @@ use wukong_api::ids::FeedKind;
 use wukong_api::store::Record;
 
 const INVARIANT: &str = "INV-23";
-/// A receiver that is well, and is owed something, is called within this, however the others do.
+/// Maximum delay before a healthy receiver with pending items is called, even if other receivers are failing.
 const CALL_DELAY_MAX: u64 = 3 * SEC;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
@@ -29,6 +31,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(checked)
 }
 
+/// Checks that the messages of one channel were all delivered, in order, unless the feed excludes the channel.
 fn check_channel(
     h: &History,
     feed: &Feed,
@@ -48,12 +51,12 @@ fn check_channel(
         let outcome = outcomes.get(&Fact::Stored(r.message_id));
         if !includes_channel(h, feed, channel) {
             match outcome {
-                Some(_) => return fail(u64::MAX, "told, although a switch leaves it out"),
+                Some(_) => return fail(u64::MAX, "delivered although the feed excludes the channel"),
                 None => continue,
             }
         }
         let Some(outcome) = outcome.filter(|f| f.is_complete()) else {
-            // Of a generation that was deleted.
+            // Messages of a deleted generation need not be delivered.
             if h.generation_by_message.contains_key(&r.message_id) {
                 poisoned = true;
                 continue;
@@ -63,22 +66,22 @@ fn check_channel(
         poisoned |= outcome.poison && outcome.dead_letters.is_empty();
         let Some((number, at)) = outcome.accepted.filter(|_| outcome.dead_letters.is_empty()) else { continue };
         if last.replace(number).is_some_and(|previous| previous > number) {
-            return fail(at, "accepted before an earlier one");
+            return fail(at, "accepted before an earlier message");
         }
         if !poisoned && was_blocked_by_poison(h, feed, at) {
-            return fail(at, "it waited for poison that is not ahead of it in its channel");
+            return fail(at, "blocked by a poison item that does not precede it in its channel");
         }
     }
     Ok(())
 }
 
-/// It was accepted only when the receiver was mended.
+/// Returns whether an item was accepted only after the receiver was repaired and stopped rejecting poison items.
 fn was_blocked_by_poison(h: &History, feed: &Feed, accepted: u64) -> bool {
     h.hooks.repaired_at.is_some_and(|at| at <= accepted)
         && h.hooks.calls_of(feed).any(|exchange| !exchange.poison.is_empty())
 }
 
-/// Until its first failure a feed is never idle for long while it is owed something.
+/// Checks that a feed with pending items is never idle for longer than `CALL_DELAY_MAX`, up to its first failed call.
 fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: &StateLosses) -> Result<(), Violation> {
     let mut busy_until = 0;
     for exchange in h.hooks.calls_of(feed).take_while(|exchange| h.hooks.normal_speed && exchange.succeeded()) {
@@ -89,7 +92,7 @@ fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: 
                 return violation(
                     INVARIANT,
                     exchange.at,
-                    format!("receiver {} is well, and waited for {id} since {stored}", feed.to),
+                    format!("healthy receiver {} got id {id} late; stored at {stored} ns", feed.to),
                 );
             }
         }

@@ -1,4 +1,5 @@
-//! STREAM-END: every lane that has come to its end is told once, as readers see it, and none that is open.
+//! Checks STREAM-END: every lane of a stream that has ended is reported once, with the status and text that readers
+//! see. An open lane is never reported.
 
 use super::{Fact, StateLosses, fact_outcomes, feeds};
 use crate::history::{History, Violation};
@@ -13,7 +14,7 @@ use wukong_api::tables::events::FINISH_LANE;
 
 const INVARIANT: &str = "STREAM-END";
 
-/// Lanes as they were read in the end, with their message and the type of its channel.
+/// Returns the lanes that the final reads returned, each with its message and channel type.
 fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {
     let mut all = BTreeMap::new();
     for call in h.calls.iter().filter(|c| h.hooks.final_listing_at.is_some_and(|at| c.started >= at)) {
@@ -39,7 +40,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             h.hooks.calls_of(feed).flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item)))
         {
             let HookItem::Stream(e) = item else {
-                return violation(INVARIANT, exchange.at, format!("of another kind: {item:?}"));
+                return violation(INVARIANT, exchange.at, format!("stream feed got an item of another kind: {item:?}"));
             };
             let read = lanes.get(&Fact::StreamEnded(&e.client_msg_no, &e.event_key));
             let same = read.is_none_or(|(lane, r, _)| {
@@ -48,14 +49,18 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                     && e.audience == r.audience()
             });
             if !same || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
-                return violation(INVARIANT, exchange.at, format!("told {e:?}, and readers see {read:?}"));
+                return violation(
+                    INVARIANT,
+                    exchange.at,
+                    format!("reported {e:?}, but the final read returned {read:?}"),
+                );
             }
         }
         for (fact, (lane, _, kind)) in &lanes {
             let is_required = lane.status.is_terminal() && lane.key != *FINISH_LANE && *kind != feed.exclude_type;
             checked += u64::from(is_required);
             if is_required && !outcomes.get(fact).is_some_and(|f| f.is_complete()) {
-                return violation(INVARIANT, u64::MAX, format!("receiver {} is not told {fact:?}", feed.to));
+                return violation(INVARIANT, u64::MAX, format!("receiver {} was not notified of {fact:?}", feed.to));
             }
         }
     }
