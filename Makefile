@@ -1,4 +1,5 @@
-# Each target is a few commands that can also be typed by hand. docs/internals/testing.md explains the three tiers of tests.
+# Each target is a few commands that can also be typed by hand.
+# docs/internals/testing.md explains the three tiers of tests.
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
@@ -129,13 +130,15 @@ test-slow: server ## run the ignored tests outside tests/external against the re
 
 test-external: ## run all tests against other software (needs Node, Python and Go)
 	@scripts/setup.sh external
-	@test -n "$${WUKONG_PLUGINS:-}" || echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
+	@test -n "$${WUKONG_PLUGINS:-}" || \
+		echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
 	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) $(ARGS)
 
 test-cluster: server ## run the compatibility and SDK tests on three nodes while one node is killed
 	@scripts/setup.sh external
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
-		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- --include-ignored $(or $(ARGS),compat:: sdk::)
+		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- \
+		--include-ignored $(or $(ARGS),compat:: sdk::)
 
 test-properties: compilers ## run the property tests with another seed: make test-properties FIRST_SEED=7
 	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test core
@@ -163,7 +166,8 @@ sim-variants: simulator ## simulate retention, and clusters of two and four node
 	$(SIM) sweep --nodes 4 $(SWEEP) $(SIM_ARGS)
 
 # madsim needs a compiler flag, so it shares no artifact with the other builds.
-MADSIM_TEST := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/madsim" cargo test $(LOCKED) -p wukong-sim --test runtime
+MADSIM_TEST := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/madsim" \
+	cargo test $(LOCKED) -p wukong-sim --test runtime
 SIM_RUNTIME := $(TARGET)/madsim/debug/sim-runtime
 
 sim-runtime: compilers ## simulate the production runtime under madsim: make sim-runtime SEEDS=1000

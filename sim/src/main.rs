@@ -249,7 +249,8 @@ mod tests {
         let sweep = ["sim", "raft", "sweep", "--seeds", "7", "--from", "0x10", "--keep-going"];
         assert!(matches!(
             Args::parse_from(sweep).command,
-            Command::Raft(raft::Command::Sweep { args, .. }) if args.seeds == 7 && args.options.from == 16 && args.options.keep_going
+            Command::Raft(raft::Command::Sweep { args, .. })
+                if args.seeds == 7 && args.options.from == 16 && args.options.keep_going
         ));
     }
 }

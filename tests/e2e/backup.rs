@@ -157,7 +157,11 @@ fn deleted_messages_are_removed_from_backups() {
 #[test]
 fn restored_dedup_finds_later_of_imported_duplicate_msg_nos() {
     let (repository, _, server) = setup();
-    let imported_message = |seq| json!({"message_seq": seq, "timestamp": 1_700_000_000, "from_uid": "ann", "client_msg_no": "n", "payload": "eA=="});
+    let imported_message = |seq| {
+        json!({
+            "message_seq": seq, "timestamp": 1_700_000_000, "from_uid": "ann", "client_msg_no": "n", "payload": "eA==",
+        })
+    };
     post(
         &server.api(),
         "/message/import",

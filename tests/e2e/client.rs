@@ -49,7 +49,9 @@ async fn relay(mut client: TcpStream, mut server: TcpStream, drop_next: Arc<Atom
     let (mut request, mut response) = ([0; 4096], [0; 4096]);
     loop {
         tokio::select! {
-            Ok(n @ 1..) = client.read(&mut request) => server.write_all(&request[..n]).await.expect("failed to forward the request"),
+            Ok(n @ 1..) = client.read(&mut request) => {
+                server.write_all(&request[..n]).await.expect("failed to forward the request");
+            }
             Ok(n @ 1..) = server.read(&mut response) => {
                 if drop_next.swap(false, Ordering::Relaxed) || client.write_all(&response[..n]).await.is_err() {
                     return;

@@ -111,7 +111,10 @@ fn server_matches_openapi_spec() {
     // Create the group and the message that the examples refer to.
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
     assert_eq!(api.post("/channel", &group).status, 200);
-    let message = json!({"channel_id": "group1", "channel_type": 2, "from_uid": "ann", "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
+    let message = json!({
+        "channel_id": "group1", "channel_type": 2, "from_uid": "ann",
+        "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1,
+    });
     assert_eq!(api.post("/message/send", &message).status, 200);
     let mut checked = 0;
     for (path, method, operation) in routes(&spec) {
@@ -188,7 +191,9 @@ fn extreme_field_values_do_not_crash_server() {
     let api = server.api();
     let (spec, mut checked) = (api.get("/openapi.json").json(), 0);
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
-    let message = json!({"channel_id": "group1", "channel_type": 2, "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
+    let message = json!({
+        "channel_id": "group1", "channel_type": 2, "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1,
+    });
     for (path, _, operation) in routes(&spec).into_iter().filter(|(_, method, _)| *method == "post") {
         // Recreate the group, because the previous route may have disbanded it.
         assert_eq!(

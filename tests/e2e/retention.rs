@@ -46,10 +46,8 @@ fn random_text(seed: u64, blocks: u64) -> String {
 
 fn send_range(api: &Api, channel_id: &str, seqs: RangeInclusive<u64>) {
     for seq in seqs {
-        assert_eq!(
-            send(api, channel_id, "ann", &random_text(seq, 1), json!({"client_msg_no": format!("n{seq}")}))["message_seq"],
-            seq
-        );
+        let fields = json!({"client_msg_no": format!("n{seq}")});
+        assert_eq!(send(api, channel_id, "ann", &random_text(seq, 1), fields)["message_seq"], seq);
     }
 }
 
@@ -180,7 +178,10 @@ fn expired_message_does_not_affect_count_or_stream_text_of_others() {
     let server = Server::start(options());
     let api = server.api();
     let send_event = |msg_no: &str, kind: &str| {
-        let fields = json!({"client_msg_no": msg_no, "event_id": kind, "event_type": kind, "payload": {"kind": "text", "delta": if kind == "stream.delta" { "SECRET" } else { "" }}});
+        let fields = json!({
+            "client_msg_no": msg_no, "event_id": kind, "event_type": kind,
+            "payload": {"kind": "text", "delta": if kind == "stream.delta" { "SECRET" } else { "" }},
+        });
         post_ok(&api, "/message/event", channel_body("g", fields));
     };
     let has_text = |msg_no: &str| {

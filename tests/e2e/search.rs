@@ -50,7 +50,8 @@ fn encode_payload(value: &Value) -> String {
 
 /// Sends a text message from ann to the group `g`. The fields of `extra` override these defaults.
 fn send_text(api: &Api, msg_no: &str, text: &str, extra: Value) {
-    let body = json!({"from_uid": "ann", "client_msg_no": msg_no, "payload": encode_payload(&json!({"type": 1, "content": text}))});
+    let payload = encode_payload(&json!({"type": 1, "content": text}));
+    let body = json!({"from_uid": "ann", "client_msg_no": msg_no, "payload": payload});
     assert_eq!(post_to_group(api, "/message/send", merge_json(body, extra))["status"], 200);
 }
 
@@ -199,7 +200,10 @@ fn filters_paging_and_highlights_match_upstream_plugin() {
 fn highlight_escapes_all_strings_of_selected_field_only() {
     let (_server, api) = start(search_options());
     let sent = r#"{"n":1e999,"content":["\u003ci> plan",{"<":"\"}"},">"],"u":"<\ud800","type":1,"content":"&"}"#;
-    let html = r#"{"n":1e999,"content":["&lt;i&gt; <mark>plan</mark>",{"&lt;":"&#34;}"},"&gt;"],"u":"<\ud800","type":1,"content":"&amp;"}"#;
+    let html = concat!(
+        r#"{"n":1e999,"content":["&lt;i&gt; <mark>plan</mark>",{"&lt;":"&#34;}"},"&gt;"],"#,
+        r#""u":"<\ud800","type":1,"content":"&amp;"}"#
+    );
     send_text(&api, "odd", "", json!({"payload": STANDARD.encode(sent)}));
     wait_until_indexed(&api, 1);
     for path in ["payload.content", "content"] {
@@ -296,7 +300,9 @@ fn audience_message_is_found_only_by_audience_and_sender() {
 /// Streams `text` to the lane `key` of a message, and closes the lane.
 fn stream_text(api: &Api, msg_no: &str, key: &str, visibility: &str, text: &str) {
     for (kind, payload) in [("stream.delta", json!({"kind": "text", "delta": text})), ("stream.close", json!({}))] {
-        let event = json!({"from_uid": "ann", "client_msg_no": msg_no, "event_id": format!("{key}-{kind}"), "event_type": kind});
+        let event = json!({
+            "from_uid": "ann", "client_msg_no": msg_no, "event_id": format!("{key}-{kind}"), "event_type": kind,
+        });
         post_to_group(
             api,
             "/message/event",

@@ -12,28 +12,39 @@ pub fn malformed_mutants(file: &File) -> Vec<String> {
     let code = code_only(&file.text);
     let lines: Vec<&str> = code.lines().collect();
     let mutant_lines = (0..lines.len()).filter(|at| lines[*at].contains("Mutant::"));
-    let malformed = mutant_lines.filter(|at| !is_value_form(lines[*at].trim()) && !is_block_form(&lines[*at..]));
+    let malformed =
+        mutant_lines.filter(|at| !is_value_form(&joined_let_statement(&lines, *at)) && !is_block_form(&lines[*at..]));
     malformed.map(|at| format!("{}:{}: {}", file.path, at + 1, lines[at].trim())).collect()
 }
 
-/// Returns `true` for a line of the form `let keep = ctx.mutate(Mutant::X, keep, true);`.
-fn is_value_form(line: &str) -> bool {
-    let Some((name, value)) = line.strip_prefix("let ").and_then(|l| l.split_once(" = ")) else { return false };
+/// Returns the `let` statement that contains line `at` as one line, however rustfmt has wrapped it. Returns an empty
+/// string if there is none.
+fn joined_let_statement(lines: &[&str], at: usize) -> String {
+    let start = lines[..=at].iter().rposition(|line| line.trim().starts_with("let ")).unwrap_or(lines.len());
+    let end = (start..lines.len()).find(|end| lines[*end].trim().ends_with(';'));
+    let Some(end) = end.filter(|end| *end >= at) else { return String::new() };
+    let trimmed: Vec<&str> = lines[start..=end].iter().map(|line| line.trim()).collect();
+    trimmed.join(" ").replace("( ", "(").replace(" .", ".")
+}
+
+/// Returns `true` for a statement of the form `let keep = ctx.mutate(Mutant::X, keep, true);`.
+fn is_value_form(statement: &str) -> bool {
+    let Some((name, value)) = statement.strip_prefix("let ").and_then(|s| s.split_once(" = ")) else { return false };
     let Some(arguments) = mutant_call_arguments(value, "mutate") else { return false };
     let passes_variable =
         arguments.split_once(", ").is_some_and(|(_, values)| values.starts_with(&format!("{name}, ")));
     passes_variable && text_after_call(arguments) == Some(";")
 }
 
-/// Returns `true` if `lines` start with a block `if ctx.mutant(Mutant::X) { .. }`. It may have further `&&` conditions,
-/// but no `else`.
+/// Returns `true` if `lines` start with a block `if ctx.has_mutant(Mutant::X) { .. }`. It may have further `&&`
+/// conditions, but no `else`.
 fn is_block_form(lines: &[&str]) -> bool {
     let Some(brace_line) = lines.iter().position(|line| line.ends_with('{')) else { return false };
     let condition = lines[..=brace_line].concat();
     let indent = |line: &str| line.len() - line.trim_start().len();
     let end = lines[brace_line + 1..].iter().find(|line| !line.trim().is_empty() && indent(line) <= indent(lines[0]));
     let is_mutant_check =
-        lines[0].trim().strip_prefix("if ").and_then(|l| mutant_call_arguments(l, "mutant")).is_some();
+        lines[0].trim().strip_prefix("if ").and_then(|l| mutant_call_arguments(l, "has_mutant")).is_some();
     is_mutant_check
         && !condition.contains("||")
         && !condition.contains(" else ")
@@ -63,25 +74,32 @@ fn malformed_mutant_is_reported() {
         |text: &str| malformed_mutants(&File { path: "core/src/x.rs".to_owned(), text: text.to_owned() }).len();
     for valid in [
         "let keep = fits(n);\nlet keep = ctx.mutate(Mutant::A, keep, keep || (n > 1));\nif keep {}",
-        "    if self.config.mutant(RaftMutant::A) && late {\n        return;\n    }\n    act();",
-        "if ctx.mutant(Mutant::A)\n    && late\n{\n    return;\n\n}\nact();",
-        "// if behind && !ctx.mutant(Mutant::A) {",
+        "let keep =\n    ctx.mutate(Mutant::A, keep, true);",
+        "let keep = ctx.mutate(\n    Mutant::A,\n    keep,\n    true,\n);",
+        "let keep = self\n    .config\n    .mutate(RaftMutant::A, keep, true);",
+        "    if self.config.has_mutant(RaftMutant::A) && late {\n        return;\n    }\n    act();",
+        "if ctx.has_mutant(Mutant::A)\n    && late\n{\n    return;\n\n}\nact();",
+        "// if behind && !ctx.has_mutant(Mutant::A) {",
         "use crate::mutants::Mutant;",
     ] {
         assert_eq!(count_findings(valid), 0, "{valid}");
     }
     for invalid in [
-        "if behind && !ctx.mutant(Mutant::A) {\n    act();\n}",
-        "if !ctx.mutant(Mutant::A) {\n    act();\n}",
-        "if ctx.mutant(Mutant::A) || late {\n    act();\n}",
-        "if ctx.mutant(Mutant::A)\n    || late\n{\n    act();\n}",
-        "if ctx.mutant(Mutant::A) {\n    wrong();\n} else {\n    act();\n}",
-        "if ctx.mutant(Mutant::A) { 0 } else { n }\n}",
-        "let keep = if ctx.mutant(Mutant::A) { 0 } else { n };",
+        "if behind && !ctx.has_mutant(Mutant::A) {\n    act();\n}",
+        "if !ctx.has_mutant(Mutant::A) {\n    act();\n}",
+        "if ctx.has_mutant(Mutant::A) || late {\n    act();\n}",
+        "if ctx.has_mutant(Mutant::A)\n    || late\n{\n    act();\n}",
+        "if ctx.has_mutant(Mutant::A) {\n    wrong();\n} else {\n    act();\n}",
+        "if ctx.has_mutant(Mutant::A) { 0 } else { n }\n}",
+        "let keep = if ctx.has_mutant(Mutant::A) { 0 } else { n };",
         "let keep = ctx.mutate(Mutant::A, fits(n), true);",
         "let keep = ctx.mutate(Mutant::A, keep, true) && fits(n);",
-        "match kind {\n    Kind::Ends if ctx.mutant(Mutant::A) => {}\n}",
-        "read(rows, ctx.mutant(Mutant::A));",
+        "let keep =\n    ctx.mutate(Mutant::A, fits(n), true);",
+        "let keep = ctx.mutate(Mutant::A, keep, true)\n    && fits(n);",
+        "let keep = fits(n)\n    && ctx.mutate(Mutant::A, keep, true);",
+        "let keep = ctx.mutate(Mutant::A, keep, true);\nread(rows, ctx.has_mutant(Mutant::B));",
+        "match kind {\n    Kind::Ends if ctx.has_mutant(Mutant::A) => {}\n}",
+        "read(rows, ctx.has_mutant(Mutant::A));",
     ] {
         assert_eq!(count_findings(invalid), 1, "{invalid}");
     }

@@ -205,7 +205,8 @@ impl Api {
             HistoryRange::UpTo(seq) => (seq, 0),
         };
         let body = json!({
-            "login_uid": reader, "start_message_seq": start, "end_message_seq": 0, "pull_mode": pull_mode, "limit": limit,
+            "login_uid": reader, "start_message_seq": start, "end_message_seq": 0,
+            "pull_mode": pull_mode, "limit": limit,
         });
         let page: PageJson = self.post_json("/channel/messagesync", &with_channel(channel, &body)).await?;
         let messages = page.messages.into_iter().map(|row| row.into_message(channel)).collect();

@@ -76,7 +76,8 @@ impl Channels {
         };
         let current_generation = if channel.group.is_some() { channel.head.row().generation } else { 0 };
         let can_start_log = matches!(&input, Input::Assign(_) | Input::Resume(_))
-            || matches!(&input, Input::Message(envelope) if matches!(envelope.message, Message::Fence | Message::BeginEpoch { .. }));
+            || matches!(&input, Input::Message(envelope)
+                if matches!(envelope.message, Message::Fence | Message::BeginEpoch { .. }));
         if generation > current_generation && can_start_log && slots.is_loaded(channel.slot) {
             self.start_generation(ctx, slots, index, generation);
         } else if generation != current_generation {

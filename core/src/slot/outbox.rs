@@ -316,9 +316,9 @@ pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: Members
     if ctx.has_mutant(Mutant::OutboxCompletedBeforeCommit) {
         on_recorded(ctx, reply_to, &Outcome::Done);
     }
-    let membership_change = ctx.mutate(Mutant::JoinIgnoresLastSeq, join, MembershipChange { last_seq: 0, ..join });
+    let join = ctx.mutate(Mutant::JoinIgnoresLastSeq, join, MembershipChange { last_seq: 0, ..join });
     let command =
-        UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change, now_ms, uids };
+        UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change: join, now_ms, uids };
     if !slots.propose(ctx, slot, Command::User(command), SlotWaiter::OutboxPart(reply_to)) {
         on_recorded(ctx, reply_to, &Outcome::Stale);
     }

@@ -87,17 +87,26 @@ fn client_documents_match_spec_examples() {
     let ack = RecvAck { flags: Flags::RED_DOT, message_id: ID, message_seq: 42 };
     let examples = [
         (
-            r#"{"method":"connect","params":{"uid":"u1","token":"tok","deviceId":"d1","deviceFlag":1,"clientTimestamp":1700000000123},"id":"req-1"}"#,
+            concat!(
+                r#"{"method":"connect","params":{"uid":"u1","token":"tok","deviceId":"d1","deviceFlag":1,"#,
+                r#""clientTimestamp":1700000000123},"id":"req-1"}"#
+            ),
             written(|out| jsonrpc::put_connect(&id("req-1"), &connect, out)),
             Document::Frame(Frame::Connect(connect.clone()), id("req-1")),
         ),
         (
-            r#"{"method":"send","params":{"clientMsgNo":"c0ffee","channelId":"u2","channelType":1,"payload":"eyJ0eXBlIjoxLCJjb250ZW50IjoiaGVsbG8ifQ==","header":{"redDot":true}},"id":"req-2"}"#,
+            concat!(
+                r#"{"method":"send","params":{"clientMsgNo":"c0ffee","channelId":"u2","channelType":1,"#,
+                r#""payload":"eyJ0eXBlIjoxLCJjb250ZW50IjoiaGVsbG8ifQ==","header":{"redDot":true}},"id":"req-2"}"#
+            ),
             written(|out| jsonrpc::put_send(&id("req-2"), &send, out)),
             Document::Frame(Frame::Send(send.clone()), id("req-2")),
         ),
         (
-            r#"{"method":"recvack","params":{"header":{"redDot":true},"messageId":"1783445566778899456","messageSeq":42}}"#,
+            concat!(
+                r#"{"method":"recvack","params":{"header":{"redDot":true},"#,
+                r#""messageId":"1783445566778899456","messageSeq":42}}"#
+            ),
             written(|out| jsonrpc::put_recv_ack(&ack, out)),
             Document::Frame(Frame::RecvAck(ack.clone()), Text::EMPTY),
         ),
@@ -149,8 +158,10 @@ fn server_documents_match_spec_examples() {
     let examples = [
         (
             concat!(
-                r#"{"jsonrpc":"2.0","id":"req-1","result":{"serverVersion":5,"timeDiff":0,"reasonCode":1,"nodeId":1001,"serverKey":"","#,
-                r#""server_version":5,"time_diff":0,"reason_code":1,"node_id":1001,"server_key":"","salt":"","header":{}}}"#
+                r#"{"jsonrpc":"2.0","id":"req-1","result":{"#,
+                r#""serverVersion":5,"timeDiff":0,"reasonCode":1,"nodeId":1001,"serverKey":"","#,
+                r#""server_version":5,"time_diff":0,"reason_code":1,"node_id":1001,"server_key":"","#,
+                r#""salt":"","header":{}}}"#
             ),
             written(|out| jsonrpc::put_conn_ack(&id("req-1"), &connected, out)),
             Reply { id: id("req-1"), body: ReplyBody::ConnAck(connected) },
@@ -162,14 +173,19 @@ fn server_documents_match_spec_examples() {
         ),
         (
             concat!(
-                r#"{"jsonrpc":"2.0","id":"req-2","result":{"header":{"redDot":true},"messageId":"1783445566778899456","messageSeq":42,"#,
-                r#""reasonCode":1,"message_id":"1783445566778899456","message_seq":42,"reason_code":1}}"#
+                r#"{"jsonrpc":"2.0","id":"req-2","result":{"header":{"redDot":true},"#,
+                r#""messageId":"1783445566778899456","messageSeq":42,"reasonCode":1,"#,
+                r#""message_id":"1783445566778899456","message_seq":42,"reason_code":1}}"#
             ),
             written(|out| jsonrpc::put_send_ack(&id("req-2"), &sent, out)),
             Reply { id: id("req-2"), body: ReplyBody::SendAck(sent) },
         ),
         (
-            r#"{"jsonrpc":"2.0","method":"recv","params":{"header":{"redDot":true},"messageId":"1783445566778899456","messageSeq":42,"clientMsgNo":"c0ffee","timestamp":1700000001,"channelId":"u1","channelType":1,"fromUid":"u1","payload":{"type":1,"content":"hello"}}}"#,
+            concat!(
+                r#"{"jsonrpc":"2.0","method":"recv","params":{"header":{"redDot":true},"#,
+                r#""messageId":"1783445566778899456","messageSeq":42,"clientMsgNo":"c0ffee","timestamp":1700000001,"#,
+                r#""channelId":"u1","channelType":1,"fromUid":"u1","payload":{"type":1,"content":"hello"}}}"#
+            ),
             written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)),
             Reply { id: Text::EMPTY, body: ReplyBody::Recv(recv) },
         ),
@@ -179,7 +195,10 @@ fn server_documents_match_spec_examples() {
             Reply { id: id("req-3"), body: ReplyBody::Pong },
         ),
         (
-            r#"{"jsonrpc":"2.0","method":"event","params":{"id":"evt-1","type":"stream.delta","timestamp":1700000004000,"data":"{\"client_msg_no\":\"c0ffee\"}"}}"#,
+            concat!(
+                r#"{"jsonrpc":"2.0","method":"event","params":{"id":"evt-1","type":"stream.delta","#,
+                r#""timestamp":1700000004000,"data":"{\"client_msg_no\":\"c0ffee\"}"}}"#
+            ),
             written(|out| jsonrpc::put_event(&event, out)),
             Reply { id: Text::EMPTY, body: ReplyBody::Event(event) },
         ),
@@ -244,7 +263,8 @@ fn connect_version_is_optional_and_clamped() {
 
 #[test]
 fn setting_and_header_bits_are_parsed() {
-    let text = r#"{"id":"1","method":"send","params":{"channelId":"u2","channelType":1,"expire":9,"topic":"t","streamNo":"s","msgKey":"m",
+    let text = r#"{"id":"1","method":"send","params":{
+        "channelId":"u2","channelType":1,"expire":9,"topic":"t","streamNo":"s","msgKey":"m",
         "header":{"noPersist":true,"redDot":true,"syncOnce":true,"dup":true,"end":true},
         "setting":{"receipt":true,"signal":true,"stream":true,"topic":true,"noEncrypt":true}}}"#;
     let Frame::Send(send) = frame(text) else { panic!("expected a SEND") };
@@ -559,8 +579,8 @@ prop_compose! {
         (channel_type, expire, payload) in (any::<u8>(), any::<u32>(), vec(any::<u8>(), 0..40)),
     ) -> Send {
         Send {
-            flags: Flags(flags), setting: Setting(setting), client_msg_no, stream_no, channel_id, topic, channel_type, expire,
-            payload: payload.into(), ..Send::default()
+            flags: Flags(flags), setting: Setting(setting), client_msg_no, stream_no, channel_id, topic, channel_type,
+            expire, payload: payload.into(), ..Send::default()
         }
     }
 }
@@ -582,8 +602,8 @@ prop_compose! {
         (timestamp, payload) in (any::<i32>(), vec(any::<u8>(), 0..40)),
     ) -> Recv {
         Recv {
-            flags: Flags(flags), setting: Setting(setting), from_uid, channel_id, client_msg_no, topic, channel_type, expire,
-            message_id, message_seq, timestamp, payload: payload.into(), ..Recv::default()
+            flags: Flags(flags), setting: Setting(setting), from_uid, channel_id, client_msg_no, topic, channel_type,
+            expire, message_id, message_seq, timestamp, payload: payload.into(), ..Recv::default()
         }
     }
 }
@@ -604,7 +624,10 @@ proptest! {
 
     #[test]
     fn replies_round_trip(
-        recv in recv(), id in request_id(), message in text(), (code, reason, version) in (any::<u8>(), any::<u8>(), 1..=255_u8),
+        recv in recv(),
+        id in request_id(),
+        message in text(),
+        (code, reason, version) in (any::<u8>(), any::<u8>(), 1..=255_u8),
     ) {
         let kicked = Disconnect { reason: ReasonCode(reason), text: message.clone(), ..Disconnect::default() };
         let sent = SendAck {
@@ -612,8 +635,8 @@ proptest! {
             ..SendAck::default()
         };
         let connected = ConnAck {
-            server_version: Some(version), time_diff: recv.message_id, reason: ReasonCode(reason), node_id: recv.message_seq,
-            ..ConnAck::default()
+            server_version: Some(version), time_diff: recv.message_id, reason: ReasonCode(reason),
+            node_id: recv.message_seq, ..ConnAck::default()
         };
         let event = Event {
             flags: recv.flags, id: recv.from_uid.clone(), kind: recv.topic.clone(), timestamp: recv.message_id,
@@ -625,7 +648,11 @@ proptest! {
             (written(|out| jsonrpc::put_disconnect(&kicked, out)), Text::EMPTY, ReplyBody::Disconnect(kicked)),
             (written(|out| jsonrpc::put_send_ack(&id, &sent, out)), id.clone(), ReplyBody::SendAck(sent)),
             (written(|out| jsonrpc::put_conn_ack(&id, &connected, out)), id.clone(), ReplyBody::ConnAck(connected)),
-            (written(|out| jsonrpc::put_error(&id, code.into(), &message, out)), id, ReplyBody::Error { code: code.into(), message }),
+            (
+                written(|out| jsonrpc::put_error(&id, code.into(), &message, out)),
+                id,
+                ReplyBody::Error { code: code.into(), message },
+            ),
         ];
         for (json, id, body) in replies {
             prop_assert!(serde_json::from_str::<serde_json::Value>(&json).is_ok(), "{}", json);
@@ -637,7 +664,11 @@ proptest! {
     fn arbitrary_bytes_never_panic(pieces in vec(prop_oneof![
         vec(any::<u8>(), 0..20),
         "[]\\[{}\":,\\\\ a-c0-9\u{1e}]{0,20}".prop_map(String::into_bytes),
-        send().prop_map(|s| { let mut out = BytesMut::new(); jsonrpc::put_send(&"1".into(), &s, &mut out); out.to_vec() }),
+        send().prop_map(|s| {
+            let mut out = BytesMut::new();
+            jsonrpc::put_send(&"1".into(), &s, &mut out);
+            out.to_vec()
+        }),
     ], 0..8)) {
         for message_framed in [false, true] {
             let mut decoder = Decoder::new(message_framed);

@@ -123,7 +123,11 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..300), cut in any::<prop::sample::Index>(), frame in frame()) {
+    fn arbitrary_bytes_never_panic(
+        bytes in vec(any::<u8>(), 0..300),
+        cut in any::<prop::sample::Index>(),
+        frame in frame(),
+    ) {
         let _ = decode_frame(&Bytes::from(bytes.clone()));
         let _ = decode_frame(&Bytes::from([&[FRAME_FORMAT, 0, 0][..], &bytes].concat()));
         let whole = encode_frame(&frame);

@@ -335,7 +335,8 @@ proptest! {
 
     #[test]
     fn trailing_body_bytes_are_ignored(frame in any_frame(), surplus in vec(any::<u8>(), 1..20), version in 1..=5_u8) {
-        let has_no_fixed_end = matches!(frame, Frame::Ping | Frame::Pong | Frame::Send(_) | Frame::Recv(_) | Frame::Event(_));
+        let has_no_fixed_end =
+            matches!(frame, Frame::Ping | Frame::Pong | Frame::Send(_) | Frame::Recv(_) | Frame::Event(_));
         let frame = normalize_for_version(frame, version);
         let written = encoded(&frame, version);
         prop_assume!(!has_no_fixed_end && written[1] & 0x80 == 0 && usize::from(written[1]) + surplus.len() < 0x80);
@@ -398,7 +399,11 @@ proptest! {
     }
 
     #[test]
-    fn buffer_is_bounded_for_any_declared_length(len in prop_oneof![0..2 * FRAME_BODY_MAX, 0..0x1000_0000_usize], chunk in 1..300_000_usize, version in 1..=6_u8) {
+    fn buffer_is_bounded_for_any_declared_length(
+        len in prop_oneof![0..2 * FRAME_BODY_MAX, 0..0x1000_0000_usize],
+        chunk in 1..300_000_usize,
+        version in 1..=6_u8,
+    ) {
         let mut head = vec![0x30_u8];
         head.extend((0..4).map(|group| (len >> (7 * group)) as u8 & 0x7F | if group < 3 { 0x80 } else { 0 }));
         let zeros = Bytes::from(vec![0; chunk]);

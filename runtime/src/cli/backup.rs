@@ -160,7 +160,8 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
 fn list(repository: &Repository) -> Result<(), String> {
     let row = |name: String| match repository.read_manifest(&name) {
         Ok(Manifest { messages, bytes, version, .. }) => {
-            json!({"name": name, "messages": messages, "size": HumanBytes(bytes).to_string(), "version": version, "error": ""})
+            let size = HumanBytes(bytes).to_string();
+            json!({"name": name, "messages": messages, "size": size, "version": version, "error": ""})
         }
         Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error}),
     };

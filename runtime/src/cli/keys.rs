@@ -212,7 +212,7 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
         &["customerService.visitorsOn", "customerService.visitorsSuffix"],
     ),
     (
-        "an unacknowledged message is always resent every 60 seconds, at most 5 times",
+        "an unacknowledged message is always resent every 65 seconds, at most 5 times",
         &["messageRetry.interval", "messageRetry.scanInterval", "messageRetry.maxCount", "messageRetry.workerCount"],
     ),
     (

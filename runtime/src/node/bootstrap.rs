@@ -139,7 +139,12 @@ pub(super) async fn run(
     let cluster_identity = tokio::select! {
         cluster_identity = driver.run(&rpc_transport, &mut incoming_rpcs) => cluster_identity?,
         Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
-        Err(e) = http::serve_during_startup(api_port, tls.https_credentials(HttpPort::Api), API_CONNECTIONS_MAX, status_receiver) => return Err(listen_error(e)),
+        Err(e) = http::serve_during_startup(
+            api_port,
+            tls.https_credentials(HttpPort::Api),
+            API_CONNECTIONS_MAX,
+            status_receiver,
+        ) => return Err(listen_error(e)),
     };
     let mut info = driver.bootstrap.info().clone();
     info.settings.remove(BACKUP_KEY);
@@ -187,7 +192,9 @@ impl BootstrapDriver<'_> {
                     for addr in std::mem::take(&mut idle) {
                         let request = ClusterRpc::NodeInfo(Box::new(self.bootstrap.info().clone()));
                         let rpc_transport = rpc_transport.clone();
-                        in_flight.spawn(async move { (rpc::call::<NodeInfo>(&request, &rpc_transport, &addr, RPC_TIMEOUT).await, addr) });
+                        in_flight.spawn(async move {
+                            (rpc::call::<NodeInfo>(&request, &rpc_transport, &addr, RPC_TIMEOUT).await, addr)
+                        });
                     }
                 }
                 Some(Ok((response, addr))) = in_flight.join_next() => {

@@ -397,7 +397,12 @@ impl<M: SimStateMachine> World<M> {
     /// The message may be missing if another node crashed after it was stored, or if `n` was still receiving a snapshot
     /// when the faults ended.
     pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
-        let is_missing_message = |event: &HistoryEvent| matches!(*event, HistoryEvent::Stored { channel, seq, .. } if channel == target && seq == missing_seq);
+        let is_missing_message = |event: &HistoryEvent| {
+            matches!(
+                *event,
+                HistoryEvent::Stored { channel, seq, .. } if channel == target && seq == missing_seq
+            )
+        };
         let mut later_events =
             self.history.events.iter().skip_while(|(_, event)| !is_missing_message(event)).peekable();
         let recovery_start = self

@@ -73,7 +73,12 @@ async fn relay_connection(
     tokio::select! {
         biased;
         _ = mode.wait_for(|mode| *mode == LinkMode::Broken) => {}
-        _ = async { tokio::join!(relay_bytes(incoming_reader, outgoing_writer, forward_mode), relay_bytes(outgoing_reader, incoming_writer, reverse_mode)) } => {}
+        _ = async {
+            tokio::join!(
+                relay_bytes(incoming_reader, outgoing_writer, forward_mode),
+                relay_bytes(outgoing_reader, incoming_writer, reverse_mode),
+            )
+        } => {}
     }
     Ok(())
 }

@@ -44,7 +44,9 @@ fn populate(api: &Api) -> String {
     let send = |to, kind, msg_no| {
         post(
             "/message/send",
-            json!({"from_uid": "u1", "channel_id": to, "channel_type": kind, "client_msg_no": msg_no, "payload": "aGk="}),
+            json!({
+                "from_uid": "u1", "channel_id": to, "channel_type": kind, "client_msg_no": msg_no, "payload": "aGk=",
+            }),
         )
     };
     for n in 0..GROUPS {

@@ -90,9 +90,10 @@ fn every_node_calls_backend_and_has_unique_conn_ids() {
     send_stream(&cluster, &groups[0], "word by word");
     wait_for_accepted_items(&state, "msg.stream", "word by word", 1);
     for bob in &mut bob_conns {
-        while !matches!(bob.recv(HOOK_TIMEOUT).unwrap().unwrap(), Event::Other(Frame::Event(e)) if e.kind == "stream.close")
-        {
-        }
+        while !matches!(
+            bob.recv(HOOK_TIMEOUT).unwrap().unwrap(),
+            Event::Other(Frame::Event(e)) if e.kind == "stream.close"
+        ) {}
     }
     post(&cluster.nodes[0], "/conn/remove", json!({"uid": "ann", "conn_id": conn_ids[1]}));
     wait_for_accepted_items(&state, STATUS, &format!("ann-1-0-{}-0-2", conn_ids[1]), 1);

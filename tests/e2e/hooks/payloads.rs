@@ -26,7 +26,8 @@ impl PayloadVerifier {
     /// not expected.
     fn expect_events(&mut self, id: i64, overrides: Value, event_overrides: [Value; 2]) {
         let defaults = json!({
-            "header": header(0, 0, 0), "setting": 0, "message_id": id, "message_idstr": id.to_string(), "message_seq": 1,
+            "header": header(0, 0, 0), "setting": 0,
+            "message_id": id, "message_idstr": id.to_string(), "message_seq": 1,
             "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "expire": 0, "payload": base64("hi"),
         });
         let event_defaults = [(NOTIFY, json!({})), (OFFLINE, json!({"to_uids": ["bob"], "source_id": 1001}))];
@@ -102,7 +103,11 @@ fn notify_and_offline_payloads_match_field_by_field() {
         // Like upstream, the event uses the second uid of the stored channel ID, which here is the sender's.
         verifier.send_and_expect(json!({"header": header(0, 0, 1)}), same(), [with_channel_id("ann____cmd"), same()]);
         verifier.send_and_expect(json!({"from_uid": ""}), same(), [same(), json!({"from_uid": "____system"})]);
-        let subscriber_command = |no_persist| json!({"header": header(no_persist, 0, 1), "channel_id": "", "channel_type": 0, "subscribers": ["bob"]});
+        let subscriber_command = |no_persist| {
+            json!({
+                "header": header(no_persist, 0, 1), "channel_id": "", "channel_type": 0, "subscribers": ["bob"],
+            })
+        };
         verifier.send_and_expect(
             subscriber_command(0),
             json!({"channel_id": "21748447695211092____cmd", "channel_type": 8}),
@@ -132,7 +137,11 @@ fn notify_and_offline_payloads_match_field_by_field() {
 }
 
 fn finish_stream(w: &World) {
-    let delta = |text: &str| json!({"event_id": text, "event_type": "stream.delta", "payload": {"kind": "text", "delta": text}});
+    let delta = |text: &str| {
+        json!({
+            "event_id": text, "event_type": "stream.delta", "payload": {"kind": "text", "delta": text},
+        })
+    };
     for event in [delta("hello, "), delta("世界"), json!({"event_id": "end", "event_type": "stream.close"})] {
         w.post(
             "/message/event",
@@ -150,8 +159,9 @@ fn stream_end_event_contains_full_text() {
     let id = w.send(json!({"is_stream": 1, "client_msg_no": "s"}))["message_id"].take();
     finish_stream(&w);
     let expected = json!({
-        "message_id": id, "message_idstr": id.to_string(), "client_msg_no": "s", "from_uid": "ann", "channel_id": "bob", "channel_type": 1,
-        "event_key": "main", "stream_status": "closed", "text": "hello, 世界", "snapshot": {"kind": "text", "text": "hello, 世界"},
+        "message_id": id, "message_idstr": id.to_string(), "client_msg_no": "s", "from_uid": "ann",
+        "channel_id": "bob", "channel_type": 1, "event_key": "main", "stream_status": "closed",
+        "text": "hello, 世界", "snapshot": {"kind": "text", "text": "hello, 世界"},
     });
     assert_eq!(w.wait_for_items("msg.stream", 1), [expected]);
 }

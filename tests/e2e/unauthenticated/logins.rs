@@ -261,13 +261,19 @@ fn log_explains_each_kind_of_login_failure() {
     assert!(RawClient::tcp(&server).send_raw(tls_hello));
     let expected = [
         r#" WARN {target}: login refused for 203.0.113.1 (uid "ann", wrong token)"#,
-        r#" WARN {target}: login refused for 203.0.113.2 (uid "ann", wrong token: it is registered for device_flag 0, but the client sent 1)"#,
-        r#" WARN {target}: login refused for 203.0.113.3 (uid "ann", wrong token: no token is registered for device_flag 1)"#,
+        concat!(
+            " WARN {target}: login refused for 203.0.113.2 ",
+            r#"(uid "ann", wrong token: it is registered for device_flag 0, but the client sent 1)"#
+        ),
+        concat!(
+            " WARN {target}: login refused for 203.0.113.3 ",
+            r#"(uid "ann", wrong token: no token is registered for device_flag 1)"#
+        ),
         r#" INFO {target}: login impossible for 203.0.113.4 (uid "ann", no token)"#,
         r#" INFO {target}: login impossible for 203.0.113.5 (uid "bob", banned)"#,
         r#" INFO {target}: login impossible for 203.0.113.6 (uid "a@b", invalid uid, token or device id)"#,
         r#" INFO {target}: no login from 203.0.113.7 (HTTP request on the TCP port; use the HTTP API port instead)"#,
-        r#" INFO {target}: no login from 127.0.0.1 (TLS on a plaintext port; connect to wssAddr or tls.tcpAddr instead)"#,
+        " INFO {target}: no login from 127.0.0.1 (TLS on a plaintext port; connect to wssAddr or tls.tcpAddr instead)",
     ];
     for line in expected.map(|line| line.replace("{target}", "wukong_net::reactor::refusals")) {
         wait_for(&line, TIMEOUT, || server.log().contains(&line).then_some(()));

@@ -53,11 +53,11 @@ impl Row {
         }
     }
 
-    pub const fn to_heartbeat(&self) -> Message {
+    pub const fn to_heartbeat(self) -> Message {
         Message::Heartbeat { seq: self.seq, hw: self.hw }
     }
 
-    pub const fn to_fetch(&self) -> Message {
+    pub const fn to_fetch(self) -> Message {
         Message::Fetch(Fetch {
             seq: self.seq,
             pos: self.pos,

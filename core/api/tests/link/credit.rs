@@ -100,7 +100,12 @@ proptest! {
     /// The bytes in flight never exceed the window, and all items arrive once all frames are delivered.
     #[test]
     fn windows_are_respected_and_all_items_arrive(actions in actions()) {
-        let mut wire = Wire { pair: Pair::new(), queues: Default::default(), sent: Default::default(), arrived: Default::default() };
+        let mut wire = Wire {
+            pair: Pair::new(),
+            queues: Default::default(),
+            sent: Default::default(),
+            arrived: Default::default(),
+        };
         for (number, action) in (0..).zip(actions) {
             match action {
                 Action::Send(class, size) => {

@@ -30,7 +30,12 @@ fn parse_check_response(body: Bytes) -> Result<CheckResponse, CallFailure> {
 
 pub fn send_check_request(send: &SendCheck) -> Value {
     let device = send.device.as_ref().map(|d| {
-        json!({"conn_id": connection_id(d.conn), "device_id": d.id.as_str(), "device_flag": d.flag, "device_level": d.level})
+        json!({
+            "conn_id": connection_id(d.conn),
+            "device_id": d.id.as_str(),
+            "device_flag": d.flag,
+            "device_level": d.level,
+        })
     });
     json!({
         "header": {

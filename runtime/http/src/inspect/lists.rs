@@ -176,6 +176,8 @@ fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> Rea
     Ok(Some(json!({
         "channel_id": key.id.as_str(), "channel_type": key.kind, "slot": slot.0, "last_seq": last_seq,
         "subscriber_count": record.list(ListKind::Members).count,
-        "ban": u8::from(record.flags.ban), "disband": u8::from(record.flags.disband), "send_ban": u8::from(record.flags.send_ban),
+        "ban": u8::from(record.flags.ban),
+        "disband": u8::from(record.flags.disband),
+        "send_ban": u8::from(record.flags.send_ban),
     })))
 }

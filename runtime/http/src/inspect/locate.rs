@@ -97,7 +97,8 @@ impl MessageSearch<'_> {
                 }
                 let channel = keys::parse_channel(&key).ok_or(StoreFault::Corrupt)?;
                 self.result.items.push(json!({
-                    "channel_id": channel.id.as_str(), "channel_type": channel.kind, "message_seq": seq, "message_idstr": id.to_string(),
+                    "channel_id": channel.id.as_str(), "channel_type": channel.kind,
+                    "message_seq": seq, "message_idstr": id.to_string(),
                 }));
             }
         }

@@ -180,7 +180,9 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
                 if last_received.elapsed() > KEEPALIVE_TIMEOUT {
                     return format!("nothing received from the peer for {} s", KEEPALIVE_TIMEOUT.as_secs());
                 }
-                if let Some((_, reason)) = link_stream.link.reset_requested.get().filter(|(requested_at, _)| requested_at.elapsed() > KEEPALIVE_TIMEOUT) {
+                if let Some((_, reason)) = link_stream.link.reset_requested.get()
+                    .filter(|(requested_at, _)| requested_at.elapsed() > KEEPALIVE_TIMEOUT)
+                {
                     return format!("{reason}, and the peer did not acknowledge the reset");
                 }
                 pings += 1;

@@ -256,9 +256,10 @@ fn refusal_on_one_stream_closes_all_streams_of_link() {
     };
     let (_shutdown_tx, shutdown) = watch::channel(false);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        // No task expires these unauthenticated connections, so only the dialer can end a stream.
+        let unauthenticated = UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default());
         tokio::select! {
-            // No task expires these unauthenticated connections, so only the dialer can end a stream.
-            result = wire::serve(two, None, UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default()), on_stream, shutdown) => panic!("{result:?}"),
+            result = wire::serve(two, None, unauthenticated, on_stream, shutdown) => panic!("{result:?}"),
             ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all four streams should end"),
         }
     });
@@ -293,7 +294,10 @@ fn responses_before_authentication_do_not_depend_on_secret() {
             stream.send_handshake(first);
             let response = stream.incoming.next().await.unwrap().unwrap();
             let auth_result = stream.authenticate_as_dialer(b"a guess", b"", b"").await;
-            assert!(matches!(auth_result, Err(handshake::HandshakeError::RefusedByPeer(refusal)) if refusal.code == RefusalCode::WrongSecret));
+            assert!(matches!(
+                auth_result,
+                Err(handshake::HandshakeError::RefusedByPeer(refusal)) if refusal.code == RefusalCode::WrongSecret
+            ));
             response
         })
     };

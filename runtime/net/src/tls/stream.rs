@@ -87,7 +87,11 @@ impl AsyncRead for MaybeTlsStream {
 impl AsyncWrite for MaybeTlsStream {
     #[inline]
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        by_kind!(&mut self.0, stream => Pin::new(stream).poll_write(cx, buf), session => session.poll_write(cx, &[IoSlice::new(buf)]))
+        by_kind!(
+            &mut self.0,
+            stream => Pin::new(stream).poll_write(cx, buf),
+            session => session.poll_write(cx, &[IoSlice::new(buf)])
+        )
     }
 
     #[inline]
@@ -96,7 +100,11 @@ impl AsyncWrite for MaybeTlsStream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        by_kind!(&mut self.0, stream => Pin::new(stream).poll_write_vectored(cx, bufs), session => session.poll_write(cx, bufs))
+        by_kind!(
+            &mut self.0,
+            stream => Pin::new(stream).poll_write_vectored(cx, bufs),
+            session => session.poll_write(cx, bufs)
+        )
     }
 
     #[inline]

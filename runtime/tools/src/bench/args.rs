@@ -109,7 +109,13 @@ pub struct Args {
     pub ws: bool,
 
     /// Protocol version that the clients offer, 1 to 6
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=6), help_heading = "Server")]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 5,
+        value_parser = clap::value_parser!(u8).range(1..=6),
+        help_heading = "Server"
+    )]
     pub protocol: u8,
 
     /// Start a temporary server (`wukongim run`) on free ports with an empty data directory
@@ -117,7 +123,14 @@ pub struct Args {
     pub self_host: bool,
 
     /// Number of nodes to start. The nodes of a cluster are not pinned to CPUs
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64), requires = "self_host", help_heading = "Local server")]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64),
+        requires = "self_host",
+        help_heading = "Local server"
+    )]
     pub nodes: u8,
 
     /// How clients are distributed over the cluster's nodes
@@ -177,7 +190,13 @@ pub struct Args {
     pub channels: Option<usize>,
 
     /// Number of members per group (many-channels)
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..), help_heading = "Load")]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 10,
+        value_parser = clap::value_parser!(u16).range(2..),
+        help_heading = "Load"
+    )]
     pub members: u16,
 
     /// Number of connections that send (hot-channel, many-channels, failover)

@@ -253,8 +253,9 @@ pub fn run(
     report
         .add_row("during failover", format!("{entries} slot log entries; {retries} messages were rejected and resent"));
     let results = json!({
-        "registered_seconds": reconnect_secs, "first_ack_seconds": first_ack_secs, "half_acked_seconds": half_acked_secs,
-        "all_acked_seconds": all_acked_secs, "slot_entries": entries, "retries": retries,
+        "registered_seconds": reconnect_secs, "first_ack_seconds": first_ack_secs,
+        "half_acked_seconds": half_acked_secs, "all_acked_seconds": all_acked_secs,
+        "slot_entries": entries, "retries": retries,
     });
     report.set("results", results);
     Ok(report)

@@ -253,7 +253,8 @@ fn server_cpu(args: &Args, pin_cpu: Option<usize>) -> Option<usize> {
 
 fn parameters(args: &Args, pin_cpu: Option<usize>) -> serde_json::Value {
     json!({
-        "addr": if args.self_host { Some("self-host") } else { args.addr.as_deref() }, "token_auth": args.token_auth, "ws": args.ws,
+        "addr": if args.self_host { Some("self-host") } else { args.addr.as_deref() },
+        "token_auth": args.token_auth, "ws": args.ws,
         "protocol": args.protocol, "encrypted": true, "persisted": true, "server_args": args.server_args,
         "rate": args.rate, "saturate": args.saturate, "pairs": args.pairs, "conns": args.conns,
         "channels": args.channels(), "members": args.members, "senders": args.senders, "receivers": args.receivers(),

@@ -57,7 +57,8 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     report.add_row("indexed", format!("{index_secs:.1} s after the first message was sent; {}", size(index_bytes)));
     report.add_row("rebuilt", format!("in {rebuild_secs:.1} s; {}", size(bytes)));
     let mut results = json!({
-        "written_seconds": write_secs, "payload_bytes": payload_bytes, "indexed_seconds": index_secs, "indexed_bytes": index_bytes,
+        "written_seconds": write_secs, "payload_bytes": payload_bytes,
+        "indexed_seconds": index_secs, "indexed_bytes": index_bytes,
         "rebuilt_seconds": rebuild_secs, "rebuilt_bytes": bytes,
     });
     let mut runner = QueryRunner { api, corpus, first_sent_after_ack, report, overall_latency: new_latency() };

@@ -68,7 +68,12 @@ pub struct Args {
     state: PathBuf,
 
     /// The number of users or channels to process concurrently
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=limits::JOBS_MAX))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 16,
+        value_parser = clap::value_parser!(u16).range(1..=limits::JOBS_MAX)
+    )]
     jobs: u16,
 
     /// How long to retry a failing request

@@ -71,7 +71,12 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 /// append an event, or was not accepted in a fault window.
 fn events_queued_ahead(h: &History, fault_windows: &FaultWindows, call: &Call, accepted_at: u64) -> u64 {
     let ApiRequest::AppendEvent(own) = &call.request else { return 0 };
-    let is_same_message = |c: &&Call| matches!(&c.request, ApiRequest::AppendEvent(e) if e.client_msg_no == own.client_msg_no && e.channel_id == own.channel_id);
+    let is_same_message = |c: &&Call| {
+        matches!(
+            &c.request,
+            ApiRequest::AppendEvent(e) if e.client_msg_no == own.client_msg_no && e.channel_id == own.channel_id
+        )
+    };
     let ahead =
         h.calls.iter().filter(is_same_message).filter(|c| c.started < call.started && c.ended > Some(accepted_at));
     if fault_windows.deadline(accepted_at, 0) > accepted_at { ahead.count() as u64 } else { 0 }

@@ -57,7 +57,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 .iter()
                 .filter(|o| {
                     o.started <= at
-                        && matches!(&o.request, ApiRequest::ChangeList { channel: other_channel, list: other_list, .. } if other_channel == changed_channel && other_list == changed_list)
+                        && matches!(
+                            &o.request,
+                            ApiRequest::ChangeList { channel: other_channel, list: other_list, .. }
+                                if other_channel == changed_channel && other_list == changed_list
+                        )
                         && o.ended.is_none_or(|e| e >= other.started)
                 })
                 .count()

@@ -169,7 +169,10 @@ macro_rules! lines {
                             self.$field = $crate::scenario::line::Value::parse(value)
                                 .map_err(|e| format!("{}: {key}: {e}", $word))?;
                         })*
-                        _ => return Err(format!("{}: unknown key `{key}`; expected one of {}", $word, [$(stringify!($field)),*].join(", "))),
+                        _ => {
+                            let known_keys = [$(stringify!($field)),*].join(", ");
+                            return Err(format!("{}: unknown key `{key}`; expected one of {}", $word, known_keys));
+                        }
                     }
                 }
                 Ok(())

@@ -68,9 +68,9 @@ impl<M: SimStateMachine> World<M> {
         };
         let key = if rng.chance(700) { "" } else { "tool" };
         let names_sender = rng.chance(500);
-        let is_acked = stream.send_call.is_some_and(
-            |c| matches!(&self.history.calls[c].response, Some(ApiResponse::Sent(s)) if s.reason == ReasonCode::SUCCESS),
-        );
+        let is_acked = stream.send_call.is_some_and(|c| {
+            matches!(&self.history.calls[c].response, Some(ApiResponse::Sent(s)) if s.reason == ReasonCode::SUCCESS)
+        });
         if stream.has_audience && !is_acked {
             // Only a successful response proves that the server knows the audience, so send no events before it.
             if stream.send_call.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost) {

@@ -74,8 +74,8 @@ fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
 
 impl ChannelModel {
     pub fn new(key: ChannelKey, rule: RetentionRule) -> Self {
-        let (sent, acks, written_sizes, deleted, deleted_when_idle, delete_requests, confirmed_deleted_at, with_events) =
-            Default::default();
+        let (sent, acks, written_sizes, with_events) = Default::default();
+        let (deleted, deleted_when_idle, delete_requests, confirmed_deleted_at) = Default::default();
         Self {
             key,
             rule,

@@ -64,7 +64,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Error;
 
     plain! {
-        deserialize_any deserialize_ignored_any deserialize_identifier deserialize_unit deserialize_bool deserialize_char
+        deserialize_any deserialize_ignored_any deserialize_identifier
+        deserialize_unit deserialize_bool deserialize_char
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_f32 deserialize_f64
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
         deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf

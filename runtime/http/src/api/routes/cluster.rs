@@ -240,7 +240,9 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
         "node_id": api.node_id,
         "healthy": !leaders.contains(&0) && nodes.iter().all(|row| row["state"] == "ready"),
         "nodes": nodes,
-        "slots": leaders.iter().enumerate().map(|(id, leader)| json!({"id": id, "leader_id": leader})).collect::<Value>(),
+        "slots": leaders.iter().enumerate()
+            .map(|(id, leader)| json!({"id": id, "leader_id": leader}))
+            .collect::<Value>(),
     });
     if let Some(cluster) = cluster {
         status["cluster_slot"] = cluster_slot_json(cluster.cluster_report().await.ok_or(Refusal::Busy)?);

@@ -13,8 +13,14 @@ pub(super) fn routes(table: RouteTable) -> RouteTable {
 
 fn call_json(api: &Api, call: &CallRecord) -> Value {
     json!({
-        "node_id": api.node_id, "at_ms": call.at_ms, "receiver": (api.hooks.receiver_name)(call.receiver), "event": call.event, "items": call.item_count,
-        "took_us": call.duration.as_micros() as u64, "outcome": call.outcome, "error": call.error.as_str(),
+        "node_id": api.node_id,
+        "at_ms": call.at_ms,
+        "receiver": (api.hooks.receiver_name)(call.receiver),
+        "event": call.event,
+        "items": call.item_count,
+        "took_us": call.duration.as_micros() as u64,
+        "outcome": call.outcome,
+        "error": call.error.as_str(),
     })
 }
 

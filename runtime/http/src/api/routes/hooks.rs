@@ -311,11 +311,16 @@ fn dead_letter_json(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> Va
     let task = &dead_letter.task;
     let subject = match &task.subject {
         TaskSubject::Log { channel, .. } => json!({
-            "channel_id": channel.id.as_str(), "channel_type": channel.kind, "first_seq": task.delivered_to + 1, "last_seq": task.pending_to,
+            "channel_id": channel.id.as_str(),
+            "channel_type": channel.kind,
+            "first_seq": task.delivered_to + 1,
+            "last_seq": task.pending_to,
         }),
         TaskSubject::Status { uid, .. } => json!({"uid": uid.as_str()}),
         TaskSubject::Stream(stream) => json!({
-            "channel_id": stream.channel.id.as_str(), "channel_type": stream.channel.kind, "client_msg_no": stream.client_msg_no.as_str(),
+            "channel_id": stream.channel.id.as_str(),
+            "channel_type": stream.channel.kind,
+            "client_msg_no": stream.client_msg_no.as_str(),
         }),
     };
     let cause = match dead_letter.cause {
@@ -324,8 +329,14 @@ fn dead_letter_json(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> Va
         DeadLetterCause::Unreadable => "unreadable",
     };
     json!({
-        "id": id.to_string(), "receiver": (api.hooks.receiver_name)(task.feed.to), "event": task.feed.kind.event(), "subject": subject,
-        "count": task.pending_to.saturating_sub(task.delivered_to), "cause": cause, "at": rfc3339(dead_letter.at_ms), "error": dead_letter.error.as_str(),
+        "id": id.to_string(),
+        "receiver": (api.hooks.receiver_name)(task.feed.to),
+        "event": task.feed.kind.event(),
+        "subject": subject,
+        "count": task.pending_to.saturating_sub(task.delivered_to),
+        "cause": cause,
+        "at": rfc3339(dead_letter.at_ms),
+        "error": dead_letter.error.as_str(),
     })
 }
 

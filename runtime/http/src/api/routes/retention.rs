@@ -75,7 +75,13 @@ fn parse_scope(fields: &Fields) -> Result<ChannelKey, HttpError> {
 }
 
 fn rule_json(id: &str, (kind, rule): (u8, RetentionRule)) -> Value {
-    json!({"channel_id": id, "channel_type": kind, "max_age_seconds": rule.age_ms / 1000, "max_count": rule.count, "max_bytes": rule.bytes})
+    json!({
+        "channel_id": id,
+        "channel_type": kind,
+        "max_age_seconds": rule.age_ms / 1000,
+        "max_count": rule.count,
+        "max_bytes": rule.bytes,
+    })
 }
 
 /// Handles `GET /retention`: returns the global and per-type rules and the state of enforcement. If the query specifies

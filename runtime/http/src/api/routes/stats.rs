@@ -163,6 +163,9 @@ async fn history(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
         "at": (0..range.steps).map(|step| range.from + step * range.step).collect::<Value>(),
         "series": series,
         "refusals": summarize_refusals(responses.values().flatten().flatten().flatten()),
-        "unreachable": responses.iter().filter(|(_, response)| response.is_err()).map(|(node, _)| *node).collect::<Value>(),
+        "unreachable": responses.iter()
+            .filter(|(_, response)| response.is_err())
+            .map(|(node, _)| *node)
+            .collect::<Value>(),
     })))
 }

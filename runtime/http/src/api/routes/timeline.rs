@@ -37,7 +37,11 @@ async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineRes
     let (nodes, complete) = (responses.iter().map(node_json).collect::<Value>(), responses.values().all(Result::is_ok));
     let mut merged = TimelineResult::default();
     responses.into_values().flatten().for_each(|result| merged.merge(result, limit));
-    let summary = json!({"more": merged.omitted > 0, "complete_since_ms": complete.then_some(merged.complete_since_ms), "nodes": nodes});
+    let summary = json!({
+        "more": merged.omitted > 0,
+        "complete_since_ms": complete.then_some(merged.complete_since_ms),
+        "nodes": nodes,
+    });
     Ok((merged, summary))
 }
 

@@ -56,8 +56,9 @@ fn pop_send_request(server: &TestServer) -> SendRequest {
 #[test]
 fn send_returns_outcome_both_flat_and_nested() {
     let server = server(sent_response(ReasonCode::SUCCESS));
-    let body = r#"{"header":{"no_persist":1,"red_dot":1,"sync_once":2},"client_msg_no":"c1","from_uid":"a","channel_id":"g",
-        "channel_type":2,"expire":60,"payload":"eA==","topic":"t","setting":128,"is_stream":1,"device_id":"d","tag_key":"k"}"#;
+    let body = r#"{"header":{"no_persist":1,"red_dot":1,"sync_once":2},"client_msg_no":"c1","from_uid":"a",
+        "channel_id":"g","channel_type":2,"expire":60,"payload":"eA==","topic":"t","setting":128,"is_stream":1,
+        "device_id":"d","tag_key":"k"}"#;
     let response = server.post("/message/send", body);
     let outcome = json!({"message_id": 7, "message_seq": 3, "client_msg_no": "no", "reason": 1});
     let mut expected = outcome.clone();
@@ -252,13 +253,15 @@ fn single_message_lookup_returns_message_or_status_404() {
     let by_id = r#"{"login_uid":"a","channel_id":"b","channel_type":1,"message_id":102,"client_msg_no":"x"}"#;
     let response = found.post("/message", by_id).json();
     assert_eq!((&response["message_id"], &response["channel_id"]), (&json!(102), &json!("a")));
-    assert!(
-        matches!(found.pop_request(), ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids == [102] && client_msg_nos.is_empty())
-    );
+    assert!(matches!(
+        found.pop_request(),
+        ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids == [102] && client_msg_nos.is_empty()
+    ));
     found.post("/message", r#"{"channel_id":"g","channel_type":2,"client_msg_no":"x"}"#);
-    assert!(
-        matches!(found.pop_request(), ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids.is_empty() && client_msg_nos == texts(&["x"]))
-    );
+    assert!(matches!(
+        found.pop_request(),
+        ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids.is_empty() && client_msg_nos == texts(&["x"])
+    ));
     let by_msg_no_path = "/message/byclientmsgno?channel_id=a%40b&channel_type=1&client_msg_no=x";
     assert_eq!(found.get(by_msg_no_path).json()["message_seq"], json!(2));
     let (seqs, ids, client_msg_nos) = (vec![], vec![], texts(&["x"]));

@@ -78,7 +78,8 @@ fn connz_lists_sorts_and_filters_connections() {
     assert_eq!(
         first,
         json!({
-            "id": 16, "uid": "bob", "ip": "10.1.2.3", "port": 4567, "uptime": "1d1h1m1s", "idle": "1s", "pending_bytes": 9,
+            "id": 16, "uid": "bob", "ip": "10.1.2.3", "port": 4567,
+            "uptime": "1d1h1m1s", "idle": "1s", "pending_bytes": 9,
             "in_msgs": 99, "out_msgs": 70, "in_msg_bytes": 40, "out_msg_bytes": 80, "in_packets": 11, "out_packets": 50,
             "in_packet_bytes": 21, "out_packet_bytes": 60, "device": "WEB", "device_id": "dev", "version": 4,
             "proxy_type_format": "", "leader_id": 1001, "node_id": 1001,

@@ -222,7 +222,10 @@ mod tests {
         ] {
             for (origins, expected) in [(Arc::default(), without_list), (allowlist.clone(), with_list)] {
                 let progress = Handshake::new(origins).feed(format!("{VALID_REQUEST}{headers}\r\n").as_bytes());
-                let refused = matches!(&progress, HandshakeProgress::Refused(refusal) if refusal.response.starts_with("HTTP/1.1 403 "));
+                let refused = matches!(
+                    &progress,
+                    HandshakeProgress::Refused(refusal) if refusal.response.starts_with("HTTP/1.1 403 ")
+                );
                 assert_eq!(
                     (matches!(progress, HandshakeProgress::Accepted(_)), refused),
                     (expected, !expected),

@@ -59,7 +59,12 @@ impl ListHistory {
 
 /// Returns whether a member change that started during `op` may have been applied first, through another node.
 fn may_be_overtaken(h: &History, key: &ChannelKey, op: Op) -> bool {
-    let changes = |c: &Call| matches!(&c.request, ApiRequest::ChangeList { channel, list: ListKind::Members, .. } if channel == key);
+    let changes = |c: &Call| {
+        matches!(
+            &c.request,
+            ApiRequest::ChangeList { channel, list: ListKind::Members, .. } if channel == key
+        )
+    };
     h.is_cluster() && h.calls.iter().any(|c| (op.started..op.ended).contains(&c.started) && changes(c))
 }
 
